@@ -2,8 +2,8 @@
 //!
 //! 1. Each connection enters through an [`Acceptor`], which runs the TLS handshake and reads the
 //!    client's certificate.
-//! 2. Each request passes the [`Authorizer`], which identifies the caller and checks the rule in the
-//!    [`table`]. [`AuthorizedService`] calls it for gRPC, and the HTTP server for its routes.
+//! 2. Each request passes the [`Authorizer`], which identifies the caller and checks the rule in
+//!    the [`table`]. [`AuthorizedService`] calls it for gRPC, and the HTTP server for its routes.
 //! 3. On a follower, the [`Forwarder`] then passes the request to the leader.
 //!
 //! [`identity`] obtains and renews the certificates of this member.

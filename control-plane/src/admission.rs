@@ -1,7 +1,9 @@
-//! Decides what a request for a change leads to: an operation to start, an earlier one to show, or an error.
+//! Decides what a request for a change leads to: an operation to start, an earlier one to show, or
+//! an error.
 //!
-//! Pure: the leader's state, the reports of the agents and the time come in as [`ViewSources`]. [`crate::api`] proposes what is
-//! decided here. `apply` checks the operation again, because the state can change in between.
+//! Pure: the leader's state, the reports of the agents and the time come in as [`ViewSources`].
+//! [`crate::api`] proposes what is decided here. `apply` checks the operation again, because the
+//! state can change in between.
 #![deny(clippy::disallowed_methods)]
 
 pub(crate) mod configs;
@@ -43,7 +45,8 @@ pub(crate) enum Decision {
     Satisfied,
 }
 
-/// The validated fields of a request, from which [`OperationRequest::into_operation`] makes an operation.
+/// The validated fields of a request, from which [`OperationRequest::into_operation`] makes an
+/// operation.
 struct OperationRequest {
     kind: OperationKind,
     id: OperationId,
@@ -56,7 +59,8 @@ struct OperationRequest {
     reason: String,
 }
 
-/// Reads the fields that all requests for a change have in common. A macro, because protobuf messages share no type.
+/// Reads the fields that all requests for a change have in common. A macro, because protobuf
+/// messages share no type.
 macro_rules! operation_request {
     ($kind:expr, $request:ident) => {
         $crate::admission::OperationRequest {
@@ -89,7 +93,8 @@ impl OperationRequest {
     ) -> Result<Box<Operation>, Fault> {
         let nodes = request::resolve_target(sources.state, &self.group, &self.target)?;
         let policy = policy::resolve(self.kind, self.policy, nodes.len())?;
-        // Older members would drop the check from the operation. Its result then says that there was none.
+        // Older members would drop the check from the operation. Its result then says that there
+        // was none.
         let traffic_check_level = if self.kind == OperationKind::Remove {
             Level::FOUR
         } else {
@@ -170,7 +175,8 @@ impl OperationRequest {
     }
 }
 
-/// The decision of the first request with this id, if this one is a retry. Fails if the two requests differ.
+/// The decision of the first request with this id, if this one is a retry. Fails if the two
+/// requests differ.
 fn recognize_retry(
     state: &ClusterState,
     id: &str,

@@ -1,9 +1,11 @@
-//! gRPC services. Each translates a request, asks [`crate::admission`] or the core for a decision, and translates the answer.
+//! gRPC services. Each translates a request, asks [`crate::admission`] or the core for a decision,
+//! and translates the answer.
 //!
-//! They fail with a [`Fault`]. [`crate::access::AuthorizedService`] adds the leader's URL to `NOT_LEADER`.
+//! They fail with a [`Fault`]. [`crate::access::AuthorizedService`] adds the leader's URL to
+//! `NOT_LEADER`.
 //!
-//! All services are implemented on [`Api`]. This file has the steps that they share: a handler first
-//! confirms that this member leads, and then proposes commands or tries them in a dry run.
+//! All services are implemented on [`Api`]. This file has the steps that they share: a handler
+//! first confirms that this member leads, and then proposes commands or tries them in a dry run.
 
 mod agent;
 mod auth;
@@ -127,7 +129,8 @@ impl Api {
         Ok(request.into_inner())
     }
 
-    /// Applies `commands` to a copy of the state and reads the result. A dry run is rejected exactly when the change would be.
+    /// Applies `commands` to a copy of the state and reads the result. A dry run is rejected
+    /// exactly when the change would be.
     async fn dry_run<R>(
         &self,
         commands: Vec<Command>,
@@ -196,7 +199,8 @@ impl Api {
 
     /// Commits a command once all members understand it.
     async fn commit_by(&self, author: String, command: Command) -> Result<Vec<Event>, Fault> {
-        // Boxed: this future is rarely needed, and inline it would enlarge the future of every session.
+        // Boxed: this future is rarely needed, and inline it would enlarge the future of every
+        // session.
         Box::pin(self.levels.require(command.level())).await?;
 
         match self.consensus.propose_by(vec![command], author).await {

@@ -1,7 +1,9 @@
-//! Artifacts of releases and sealed entities: a content-addressed store on every member, outside the log.
+//! Artifacts of releases and sealed entities: a content-addressed store on every member, outside
+//! the log.
 //!
-//! An artifact counts as stored once the file and its directory are synced. A release is committed only after a
-//! majority of the voters has its artifact. A member that lacks an artifact of the catalogue fetches it from a peer.
+//! An artifact counts as stored once the file and its directory are synced. A release is committed
+//! only after a majority of the voters has its artifact. A member that lacks an artifact of the
+//! catalogue fetches it from a peer.
 //!
 //! The service that transfers artifacts also carries each member's report about itself, its
 //! [`Holdings`].
@@ -79,11 +81,12 @@ impl Artifacts {
         })
     }
 
-    /// A release's artifact, for an agent or a user. Fetches it from a peer if this member lacks it.
+    /// A release's artifact, for an agent or a user. Fetches it from a peer if this member lacks
+    /// it.
     ///
     /// # Errors
-    /// `ARTIFACT_NOT_FOUND`, also for saved entities, which only the node that re-creates them may read;
-    /// `ARTIFACT_STORE`.
+    /// `ARTIFACT_NOT_FOUND`, also for saved entities, which only the node that re-creates them may
+    /// read; `ARTIFACT_STORE`.
     pub async fn open_release(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
         let read = async {
             self.fetch_if_missing(digest).await?;
@@ -109,7 +112,8 @@ impl Artifacts {
             .collect()
     }
 
-    /// Returns what each member has stored, including this member. Omits members that do not answer.
+    /// Returns what each member has stored, including this member. Omits members that do not
+    /// answer.
     pub async fn holdings(&self) -> HoldingsByMember {
         let members = &self.consensus.members();
         let mut answers = self.ask_peers(CountMissing::Yes).await;
@@ -172,8 +176,8 @@ impl Artifacts {
         join_all(answers).await.into_iter().flatten().collect()
     }
 
-    /// Copies an artifact to the other voters. Returns the number of copies as soon as a majority of the voters,
-    /// including this one, has it. The other members fetch it by themselves.
+    /// Copies an artifact to the other voters. Returns the number of copies as soon as a majority
+    /// of the voters, including this one, has it. The other members fetch it by themselves.
     ///
     /// # Errors
     /// `NO_QUORUM` if a majority did not confirm.

@@ -1,4 +1,5 @@
-//! Backups: one tar file with the replicated state at one log index, and every artifact that the state names.
+//! Backups: one tar file with the replicated state at one log index, and every artifact that the
+//! state names.
 //!
 //! ```text
 //! kctl-backup.json      {"format":1,…}   marks the file as a backup
@@ -9,7 +10,8 @@
 //! manifest.sha256       sha256 of the manifest
 //! ```
 //!
-//! The manifest comes last, so a backup can be streamed while its parts are read, and a truncated one has no manifest.
+//! The manifest comes last, so a backup can be streamed while its parts are read, and a truncated
+//! one has no manifest.
 //!
 //! The state is a copy that a quorum confirmed.
 

@@ -26,20 +26,25 @@ pub struct Config {
     #[serde(default)]
     pub insecure: bool,
     pub listen: Listen,
-    /// The members that a new cluster starts with, including this one: 1, 3 or 5. With `join`: only this one.
+    /// The members that a new cluster starts with, including this one: 1, 3 or 5. With `join`: only
+    /// this one.
     pub members: BTreeMap<String, MemberAddress>,
-    /// File with the key, 64 hex digits, that seals the cluster's secrets; while it is changed, with the former key on a second
-    /// line. It must be the same on every member. Without it, the cluster creates a key and keeps it in its replicated state.
+    /// File with the key, 64 hex digits, that seals the cluster's secrets; while it is changed,
+    /// with the former key on a second line. It must be the same on every member. Without it, the
+    /// cluster creates a key and keeps it in its replicated state.
     pub sealing_key_file: Option<PathBuf>,
-    /// With an empty store, this member joins a running cluster instead of starting one. It asks the members with these
-    /// gRPC URLs to accept it. Empty list: it waits until a person runs `kctl cluster join`.
+    /// With an empty store, this member joins a running cluster instead of starting one. It asks
+    /// the members with these gRPC URLs to accept it. Empty list: it waits until a person runs
+    /// `kctl cluster join`.
     pub join: Option<Vec<String>>,
-    /// Lets a new member join an encrypted cluster; made by `kctl cluster token create`. `KCTL_JOIN_TOKEN` wins over it. It also
-    /// names the members to ask, so that `join` can be left out.
+    /// Lets a new member join an encrypted cluster; made by `kctl cluster token create`.
+    /// `KCTL_JOIN_TOKEN` wins over it. It also names the members to ask, so that `join` can be left
+    /// out.
     pub join_token: Option<String>,
     #[serde(default)]
     pub tls: TlsFiles,
-    /// For each group, a file with a token that was made before the cluster. Any number of nodes can join with it.
+    /// For each group, a file with a token that was made before the cluster. Any number of nodes
+    /// can join with it.
     #[serde(default)]
     pub node_tokens: BTreeMap<GroupName, PathBuf>,
     /// Where operations that end or stall are reported.
@@ -55,13 +60,15 @@ pub struct TlsFiles {
     pub ca_file: Option<PathBuf>,
     /// The key of this authority: the new cluster issues certificates with it.
     pub ca_key_file: Option<PathBuf>,
-    /// This member's certificate, followed by those up to the root, in place of one that the cluster issues. Its common name is
-    /// `member/ID`; those of agents are `node/ID`.
+    /// This member's certificate, followed by those up to the root, in place of one that the
+    /// cluster issues. Its common name is `member/ID`; those of agents are `node/ID`.
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
-    /// The token of the first administrator of a new cluster, in place of one that the first member prints.
+    /// The token of the first administrator of a new cluster, in place of one that the first member
+    /// prints.
     pub admin_token_file: Option<PathBuf>,
-    /// More host names and IP addresses under which clients reach this member, such as those of a load balancer.
+    /// More host names and IP addresses under which clients reach this member, such as those of a
+    /// load balancer.
     pub names: Vec<String>,
     /// For how many days a registered node may still renew its expired certificate. Default: 90.
     pub renew_expired_days: Option<u32>,

@@ -38,7 +38,8 @@ pub fn prepare(dir: &Path) -> Result<(), Fault> {
     read_level(dir).check_supported(format_args!("the store in {}", dir.display()))?;
     fs::create_dir_all(dir).map_err(|error| io_fault(dir, &error))?;
 
-    // The root of a mounted volume may belong to another user, and a member that ran there must still start.
+    // The root of a mounted volume may belong to another user, and a member that ran there must
+    // still start.
     if let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
         tracing::warn!(dir = %dir.display(), %error, "cannot close data_dir to other users; make this user its owner");
     }

@@ -27,8 +27,8 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     })
 }
 
-/// Raises the limit of open files to the system's maximum. Each agent has one or two connections, and the default is
-/// usually 1024.
+/// Raises the limit of open files to the system's maximum. Each agent has one or two connections,
+/// and the default is usually 1024.
 pub fn raise_open_files() {
     let hard_limit = getrlimit(Resource::Nofile).maximum;
     let _denied = setrlimit(

@@ -1,7 +1,8 @@
 //! The HTTP side of a member: the dashboard, its event stream, REST, health and metrics.
 //!
-//! Every answer comes from the newest [`StatusView`] in [`HttpState::views`]. The leader makes it and the other members
-//! follow it, so every member shows the same. The buttons of the dashboard call the gRPC API, like kctl.
+//! Every answer comes from the newest [`StatusView`] in [`HttpState::views`]. The leader makes it
+//! and the other members follow it, so every member shows the same. The buttons of the dashboard
+//! call the gRPC API, like kctl.
 
 mod artifacts;
 mod assets;
@@ -69,7 +70,8 @@ pub trait MemberReads: Send + Sync {
     /// At most `limit` ended operations of a group (`None`: all groups), newest first.
     fn ended_operations(&self, limit: usize, group: Option<&str>) -> Vec<OperationView>;
 
-    /// The newest operations, running or ended, of a node (`None`: all). Their steps name no other node.
+    /// The newest operations, running or ended, of a node (`None`: all). Their steps name no other
+    /// node.
     fn operation_outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView>;
 
     /// An operation, running or ended.
@@ -92,7 +94,8 @@ pub trait MemberReads: Send + Sync {
 #[derive(Clone)]
 pub struct HttpState {
     pub views: watch::Receiver<Arc<StatusView>>,
-    /// The gRPC services of this member, behind their access table. A follower forwards calls to the leader.
+    /// The gRPC services of this member, behind their access table. A follower forwards calls to
+    /// the leader.
     pub grpc: Routes,
     /// Id of the member that answers.
     pub member: u64,
@@ -155,8 +158,8 @@ pub fn router(state: HttpState) -> Router {
             shared.clone(),
             session::admit,
         ))
-        // Merged after the session layer, so that these routes accept no cookie. The access rules of
-        // their gRPC methods apply instead.
+        // Merged after the session layer, so that these routes accept no cookie. The access rules
+        // of their gRPC methods apply instead.
         .merge(rpc::routes())
         .layer(middleware::from_fn_with_state(
             shared.clone(),

@@ -1,8 +1,8 @@
 //! The leader's table of connected agents and their latest reports.
 //!
-//! This is soft state: it is never replicated, and every new leader rebuilds it as agents reconnect.
-//! Each agent's stream holds a [`SessionHandle`]. Once a newer stream replaces it, its reports are
-//! ignored. Equal reports of different nodes are stored once.
+//! This is soft state: it is never replicated, and every new leader rebuilds it as agents
+//! reconnect. Each agent's stream holds a [`SessionHandle`]. Once a newer stream replaces it, its
+//! reports are ignored. Equal reports of different nodes are stored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -95,7 +95,8 @@ struct SessionEntry {
 pub enum AgentRequest {
     /// Upload the files that the node has under this name.
     Collect { plugin: PluginName, digest: Digest },
-    /// Find the configurations that refer to the plugin. Dropped without an answer if the stream ends.
+    /// Find the configurations that refer to the plugin. Dropped without an answer if the stream
+    /// ends.
     References {
         plugin: PluginName,
         answer: oneshot::Sender<pb::References>,
@@ -156,9 +157,9 @@ impl Inventory {
         read(&self.lock().fleet)
     }
 
-    /// Checks that an agent is no second copy of the connected one. A restart has a higher `boot`, and a new connection
-    /// of the same process has the same `instance`. A copy that started later is found when the one that it displaced
-    /// connects again.
+    /// Checks that an agent is no second copy of the connected one. A restart has a higher `boot`,
+    /// and a new connection of the same process has the same `instance`. A copy that started later
+    /// is found when the one that it displaced connects again.
     ///
     /// # Errors
     /// `NODE_ID_IN_USE`; the node then counts as cloned for a while.
@@ -362,7 +363,8 @@ impl Inventory {
     /// Records that the node's agent was rejected.
     pub fn record_rejection(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
-        // The connected copy of a cloned agent has stopped. Its last report says nothing about the one that remains.
+        // The connected copy of a cloned agent has stopped. Its last report says nothing about the
+        // one that remains.
         if inner.fleet.is_cloned(node, refused.since) {
             inner.fleet.clones.insert(node.clone(), refused.since);
         }
@@ -391,7 +393,8 @@ impl Inventory {
         }
     }
 
-    /// Handles a heartbeat: the node is alive, and its lease is renewed once the acknowledgement arrives.
+    /// Handles a heartbeat: the node is alive, and its lease is renewed once the acknowledgement
+    /// arrives.
     pub fn record_heartbeat(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
         if inner.current_session(handle).is_none() {

@@ -1,8 +1,8 @@
 //! One member of the control plane.
 //!
-//! The pure core is a separate crate: [`state`] (the replicated state and `apply`), [`desired`] (`node_spec`),
-//! [`rollout`] (`plan`), [`views`] (what users see). This crate is the shell around it. Its tasks and the data between
-//! them:
+//! The pure core is a separate crate: [`state`] (the replicated state and `apply`), [`desired`]
+//! (`node_spec`), [`rollout`] (`plan`), [`views`] (what users see). This crate is the shell around
+//! it. Its tasks and the data between them:
 //!
 //! ```text
 //! agents ──▶ api::agent ──▶ inventory ──watch──▶ orchestrator ──propose──▶ raft ──▶ state
@@ -12,8 +12,8 @@
 //! browser ─▶ http ◀──watch(StatusView)── publisher ◀──┴───────────────────────┘
 //! ```
 //!
-//! Watches carry state (the newest value wins), channels carry requests. [`server`] connects everything, [`ports`] are
-//! its access to network and disks, [`entry`] is the command line.
+//! Watches carry state (the newest value wins), channels carry requests. [`server`] connects
+//! everything, [`ports`] are its access to network and disks, [`entry`] is the command line.
 
 pub mod access;
 mod admission;

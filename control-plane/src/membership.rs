@@ -1,9 +1,10 @@
 //! Compares the wanted members with the actual ones, and decides the next change.
 //!
-//! This file is pure. [`controller`] makes the changes on the leader, [`departure`] detects on any member that it was
-//! removed.
+//! This file is pure. [`controller`] makes the changes on the leader, [`departure`] detects on any
+//! member that it was removed.
 //!
-//! The wanted members are replicated state; the actual ones are the consensus configuration. They change one at a time.
+//! The wanted members are replicated state; the actual ones are the consensus configuration. They
+//! change one at a time.
 #![deny(clippy::disallowed_methods)]
 
 pub mod controller;
@@ -108,7 +109,8 @@ pub fn next_change(view: MembershipView<'_>) -> Option<MembershipChange> {
         .map(|(id, _)| MembershipChange::Promote(*id))
 }
 
-/// Whether a learner has the log and every artifact in the catalogue, and can follow the log from here on.
+/// Whether a learner has the log and every artifact in the catalogue, and can follow the log from
+/// here on.
 fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
     let matched_index = view.actual.get(&id).and_then(|member| member.matched);
     let Some(holdings) = view.holdings.get(&id) else {
@@ -120,8 +122,9 @@ fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
         && holdings.level >= view.level
 }
 
-/// Checks that every member supports the level `needed`. A member that does not answer may be of any version. Only in a new
-/// cluster is it left out: a majority must be enough to start one, and that member has no data yet.
+/// Checks that every member supports the level `needed`. A member that does not answer may be of
+/// any version. Only in a new cluster is it left out: a majority must be enough to start one, and
+/// that member has no data yet.
 ///
 /// # Errors
 /// `FEATURE_LEVEL`, for the first member that is in the way.
@@ -153,8 +156,8 @@ pub fn ensure_all_support(
     Ok(())
 }
 
-/// The highest level above the cluster's that this build and all members support. Members below level 3 cannot decode the
-/// command that raises it.
+/// The highest level above the cluster's that this build and all members support. Members below
+/// level 3 cannot decode the command that raises it.
 pub fn next_level(state: &ClusterState, holdings: &HoldingsByMember) -> Option<Level> {
     let mut levels = (Level::THREE.0..=Level::SUPPORTED.0).rev().map(Level);
     levels.find(|level| {
@@ -172,8 +175,8 @@ pub fn successor(view: MembershipView<'_>) -> Option<u64> {
         .map(|(id, _)| *id)
 }
 
-/// Checks that a majority remains reachable without this member. The replicated state cannot check that, because it
-/// does not know which members are reachable.
+/// Checks that a majority remains reachable without this member. The replicated state cannot check
+/// that, because it does not know which members are reachable.
 ///
 /// # Errors
 /// `MEMBER_QUORUM` if too few of the remaining voters are reachable.

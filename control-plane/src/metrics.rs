@@ -1,7 +1,8 @@
-//! Counters and histograms. They start at 0 with the member; `/metrics` adds the gauges of the newest view.
+//! Counters and histograms. They start at 0 with the member; `/metrics` adds the gauges of the
+//! newest view.
 //!
-//! Every member counts all events of the cluster, so a change of the leader neither loses nor repeats one. No label names a
-//! node or an operation.
+//! Every member counts all events of the cluster, so a change of the leader neither loses nor
+//! repeats one. No label names a node or an operation.
 
 pub mod error_history;
 mod nodes;

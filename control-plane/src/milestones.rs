@@ -1,8 +1,8 @@
-//! Follows the operations in the replicated state, and reports each of their milestones once: the end
-//! of a step, the start of a rollback, and the end. The metrics and the webhook consume them.
+//! Follows the operations in the replicated state, and reports each of their milestones once: the
+//! end of a step, the start of a rollback, and the end. The metrics and the webhook consume them.
 //!
-//! Only milestones that are reached while this member runs count. A member that replays its log, joins, or catches up
-//! after a restart reports nothing of the past.
+//! Only milestones that are reached while this member runs count. A member that replays its log,
+//! joins, or catches up after a restart reports nothing of the past.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,14 +32,15 @@ struct SeenMilestones {
     has_ended: bool,
 }
 
-/// Calls `report` for each milestone, until the member shuts down. `report` runs while the state is locked, so it must not
-/// read the state again.
+/// Calls `report` for each milestone, until the member shuts down. `report` runs while the state is
+/// locked, so it must not read the state again.
 pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Milestone<'_>)) {
     let member_started_at = Timestamp::now();
     let mut applied = consensus.watch_applied();
     let mut seen = BTreeMap::new();
 
-    // The start time alone does not exclude a replay, because the clock of the leader that wrote the log may be ahead.
+    // The start time alone does not exclude a replay, because the clock of the leader that wrote
+    // the log may be ahead.
     while consensus.is_replaying() && applied.changed().await.is_ok() {}
     consensus.with_state(|state| advance(&mut seen, state, |_, _, _| {}));
 
@@ -98,7 +99,8 @@ fn advance(
     }
 }
 
-/// When the operation began to roll back, if it did. That is the end of the step that the rollback interrupted.
+/// When the operation began to roll back, if it did. That is the end of the step that the rollback
+/// interrupted.
 pub fn rollback_started_at(operation: &Operation) -> Option<Timestamp> {
     let rolls_back = match operation.phase {
         Phase::RollingBack | Phase::Failed | Phase::Compensated => true,

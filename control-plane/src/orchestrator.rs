@@ -1,5 +1,5 @@
-//! The leader's loop: wake, plan, propose. It keeps no memory: everything it needs is in the replicated state or
-//! reported again by the agents.
+//! The leader's loop: wake, plan, propose. It keeps no memory: everything it needs is in the
+//! replicated state or reported again by the agents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::state::command::{Command, Event, Rejection};
 const TICK: Duration = Duration::from_millis(500);
 /// How often the reports of nodes that have left are dropped.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest pause after a round. The pause is as long as the round took, so small fleets see no delay.
+/// Longest pause after a round. The pause is as long as the round took, so small fleets see no
+/// delay.
 const MAX_ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// The pause after the second rejected round in a row. It doubles with each further one.
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
@@ -107,13 +108,14 @@ async fn lead(
                     };
                     log_outcomes(outcomes, rejected_rounds);
 
-                    // No event ends this pause: a rejected command is a log entry too, and would wake the loop.
+                    // No event ends this pause: a rejected command is a log entry too, and would
+                    // wake the loop.
                     if let Some(pause) = backoff(rejected_rounds) {
                         tokio::time::sleep(pause).await;
                     }
                     if has_verdicts {
-                        // Thousands of agents may answer at the same moment. The pause lets one round handle many
-                        // answers.
+                        // Thousands of agents may answer at the same moment. The pause lets one
+                        // round handle many answers.
                         tokio::time::sleep(round_start.elapsed().min(MAX_ROUND_PAUSE)).await;
                     }
                     continue;
@@ -127,7 +129,8 @@ async fn lead(
             changed = reports_changed.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(TICK) => {}
         }
-        // Every report wakes this loop. The pause avoids planning a large fleet anew for each of its nodes.
+        // Every report wakes this loop. The pause avoids planning a large fleet anew for each of
+        // its nodes.
         tokio::time::sleep(planning_time.min(MAX_ROUND_PAUSE)).await;
     }
 }
@@ -146,8 +149,9 @@ fn log_outcomes(outcomes: Vec<Result<Vec<Event>, Rejection>>, rejected_rounds: u
     }
 }
 
-/// The pause after this many rounds in a row in which `apply` rejected every command. One such round is a lost race with
-/// another proposal. More mean that `plan` and `apply` disagree, and would fill the log.
+/// The pause after this many rounds in a row in which `apply` rejected every command. One such
+/// round is a lost race with another proposal. More mean that `plan` and `apply` disagree, and
+/// would fill the log.
 fn backoff(rejected_rounds: u32) -> Option<Duration> {
     let doublings = rejected_rounds.checked_sub(2)?;
     Some(

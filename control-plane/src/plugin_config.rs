@@ -1,6 +1,7 @@
 //! Converts between a plugin configuration ([`Entry`]) and its protobuf message.
 //!
-//! In the message, an empty string means an absent value, and `config` and `ordering` are JSON text.
+//! In the message, an empty string means an absent value, and `config` and `ordering` are JSON
+//! text.
 
 use kctl_kong_config::{Entry, Scope};
 use kctl_shared::codes::Code;

@@ -72,8 +72,8 @@ const UNREACHABLE_AFTER: Duration = Duration::from_millis(3 * ELECTION_MAX_MS);
 const SNAPSHOT_EVERY: u64 = 2_000;
 /// Entries that the log keeps behind a snapshot, for members that lag slightly.
 const KEPT_ENTRIES: u64 = 500;
-/// Time limit for sending a snapshot: a large one takes minutes on a slow connection. The connection's keep-alive
-/// detects a peer that is gone.
+/// Time limit for sending a snapshot: a large one takes minutes on a slow connection. The
+/// connection's keep-alive detects a peer that is gone.
 const SNAPSHOT_MS: u64 = 600_000;
 
 /// The two stores in a member's data directory.
@@ -86,7 +86,8 @@ const OWNER_KEY: &[u8] = b"member";
 pub struct ConsensusConfig {
     pub id: u64,
     pub data_dir: PathBuf,
-    /// The members that a new cluster starts with; empty for a member that waits to join a running cluster.
+    /// The members that a new cluster starts with; empty for a member that waits to join a running
+    /// cluster.
     pub members: BTreeMap<u64, MemberAddress>,
     /// Shortest and longest election timeout in milliseconds.
     pub election_ms: (u64, u64),
@@ -114,8 +115,9 @@ impl ConsensusConfig {
             max_in_snapshot_log_to_keep: KEPT_ENTRIES,
             install_snapshot_timeout: SNAPSHOT_MS,
             enable_pre_vote: Some(true),
-            // A restarted leader must be elected again. If it continued in its old term, it would not know how far it
-            // had committed, and its linearizable reads could miss writes that it had acknowledged.
+            // A restarted leader must be elected again. If it continued in its old term, it would
+            // not know how far it had committed, and its linearizable reads could miss writes that
+            // it had acknowledged.
             enable_leader_restore: Some(false),
             ..Config::default()
         };
@@ -169,12 +171,14 @@ impl std::fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Opens the member's store and joins its cluster. With an empty store, the member starts the cluster that its
-    /// configuration describes, or waits to join a running one. The caller must serve the returned service on the
-    /// member's raft address, and end the member when [`Self::rejected`] returns.
+    /// Opens the member's store and joins its cluster. With an empty store, the member starts the
+    /// cluster that its configuration describes, or waits to join a running one. The caller must
+    /// serve the returned service on the member's raft address, and end the member when
+    /// [`Self::rejected`] returns.
     ///
     /// # Errors
-    /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_ID_REUSED`, `MEMBER_REMOVED`, `FEATURE_LEVEL`.
+    /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_ID_REUSED`, `MEMBER_REMOVED`,
+    /// `FEATURE_LEVEL`.
     pub async fn open(
         config: ConsensusConfig,
         disks: &dyn Disks,
@@ -186,7 +190,8 @@ impl Consensus {
         let state_disk = disks.open(&state_dir)?;
         claim_store(&*state_disk, &state_dir, config.id)?;
 
-        // The snapshot comes first: it may have a higher level, with which the log only looks damaged.
+        // The snapshot comes first: it may have a higher level, with which the log only looks
+        // damaged.
         let machine = StateMachine::open(&state_dir, state_disk.clone())?;
         let log = LogStore::open(&log_dir, log_disk)?;
         let stored_index = log.last_index();
@@ -292,8 +297,8 @@ impl Consensus {
         *self.machine.watch_applied().borrow()
     }
 
-    /// Whether the state lacks entries that were on disk at the start. A member applies the last ones only after a leader has
-    /// confirmed them, or drops them if the leader has others.
+    /// Whether the state lacks entries that were on disk at the start. A member applies the last
+    /// ones only after a leader has confirmed them, or drops them if the leader has others.
     pub fn is_replaying(&self) -> bool {
         let applied = self.applied_index();
         if applied >= self.stored_index {
@@ -339,7 +344,8 @@ impl Consensus {
         drop(self.watch_leadership().wait_for(|l| !l.is_leader).await);
     }
 
-    /// The members in Raft's configuration. It locks the state, so do not call it inside [`Self::with_state`].
+    /// The members in Raft's configuration. It locks the state, so do not call it inside
+    /// [`Self::with_state`].
     pub fn members(&self) -> BTreeMap<u64, MemberInfo> {
         // The cluster may have been encrypted after its members were configured.
         let is_encrypted = self.with_state(|s| s.access.required);
@@ -374,7 +380,8 @@ impl Consensus {
         nodes.collect()
     }
 
-    /// Writes a snapshot of the current state, regardless of the snapshot policy. Returns when it is on disk.
+    /// Writes a snapshot of the current state, regardless of the snapshot policy. Returns when it
+    /// is on disk.
     ///
     /// # Errors
     /// `INTERNAL` if the member is shutting down.

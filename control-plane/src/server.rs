@@ -1,7 +1,8 @@
 //! The composition root: creates all parts of a member and connects them.
 //!
-//! [`run`] binds the ports, opens the store, starts the background tasks, and then the three servers:
-//! gRPC for other members, gRPC for clients and agents, and HTTP. If any task ends, the member stops.
+//! [`run`] binds the ports, opens the store, starts the background tasks, and then the three
+//! servers: gRPC for other members, gRPC for clients and agents, and HTTP. If any task ends, the
+//! member stops.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -63,7 +64,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Runs a member until `shutdown`.
 ///
 /// # Errors
-/// The reason why it could not start (`STORE_CORRUPT`, `ADDRESS_IN_USE`, …), or the first task that ended by itself.
+/// The reason why it could not start (`STORE_CORRUPT`, `ADDRESS_IN_USE`, …), or the first task that
+/// ended by itself.
 pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
     let grpc_listener = bind(&*ports.network, config.listen.grpc).await?;
     let http_listener = bind(&*ports.network, config.listen.http).await?;
@@ -137,14 +139,16 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     outcome
 }
 
-/// The sending ends of the watches that [`Api`] reads. Each goes to the task that produces its value.
+/// The sending ends of the watches that [`Api`] reads. Each goes to the task that produces its
+/// value.
 struct Senders {
     report: watch::Sender<Arc<WaitingReport>>,
     views: watch::Sender<Arc<StatusView>>,
     holdings: watch::Sender<HoldingsByMember>,
 }
 
-/// Creates the parts above Raft, and checks that this member has a usable sealing key and certificate.
+/// Creates the parts above Raft, and checks that this member has a usable sealing key and
+/// certificate.
 async fn build_api(
     config: &Arc<Config>,
     consensus: &Consensus,
@@ -390,7 +394,8 @@ fn http_router(
     })
 }
 
-/// The acceptor asks the authorizer for each connection, because a running cluster can be encrypted.
+/// The acceptor asks the authorizer for each connection, because a running cluster can be
+/// encrypted.
 fn new_acceptor(
     listener: Box<dyn Listener>,
     alpn: Alpn,

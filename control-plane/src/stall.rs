@@ -4,8 +4,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::OperationView;
 use kctl_shared::time::Timestamp;
 
-/// Whether the operation waits for something that ends by itself: a bake, a maintenance window, or another operation of its
-/// batch, which has its own reason.
+/// Whether the operation waits for something that ends by itself: a bake, a maintenance window, or
+/// another operation of its batch, which has its own reason.
 pub fn waits_as_planned(operation: &OperationView) -> bool {
     operation.waiting_on.iter().any(|wait| {
         matches!(
@@ -15,8 +15,8 @@ pub fn waits_as_planned(operation: &OperationView) -> bool {
     })
 }
 
-/// The time of the operation's last progress, if it waits and that is not planned. The time comes from the replicated state,
-/// so it is the same under every leader.
+/// The time of the operation's last progress, if it waits and that is not planned. The time comes
+/// from the replicated state, so it is the same under every leader.
 pub fn stalled_since(operation: &OperationView) -> Option<Timestamp> {
     if operation.waiting_on.is_empty() || waits_as_planned(operation) {
         return None;

@@ -205,7 +205,8 @@ impl StatusPublisher {
         }
     }
 
-    /// Follows the leader's view. While no leader can be reached, it publishes what this member knows.
+    /// Follows the leader's view. While no leader can be reached, it publishes what this member
+    /// knows.
     async fn relay_leader_views(&self, views: &watch::Sender<Arc<StatusView>>) {
         loop {
             if let Some(url) = self.leader_url()

@@ -28,7 +28,8 @@ const FORMER_KEY_CONTEXT: &str = "former sealing key";
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Vault {
-    /// The keys of the member's `sealing_key_file`. The member wants the cluster to use the first key.
+    /// The keys of the member's `sealing_key_file`. The member wants the cluster to use the first
+    /// key.
     file_keys: Vec<SealingKey>,
     artifacts: Artifacts,
     consensus: Consensus,
@@ -139,8 +140,8 @@ impl Vault {
         })
     }
 
-    /// Writes a snapshot after each change of the key, until `shutdown`. Without it, the next start could find the state from
-    /// before the newest entry, and ask for the former key.
+    /// Writes a snapshot after each change of the key, until `shutdown`. Without it, the next start
+    /// could find the state from before the newest entry, and ask for the former key.
     ///
     /// # Errors
     /// `INTERNAL`.
@@ -165,7 +166,8 @@ impl Vault {
         Ok(())
     }
 
-    /// Seals and stores `plaintext`; returns once a majority of members has it. [`Self::load_and_unseal`] needs the same `context`.
+    /// Seals and stores `plaintext`; returns once a majority of members has it.
+    /// [`Self::load_and_unseal`] needs the same `context`.
     ///
     /// # Errors
     /// `NO_QUORUM`, `ARTIFACT_STORE`.

@@ -1,7 +1,7 @@
 //! Reports operations that end or stall to a webhook.
 //!
-//! Every member sees each event, and the leader of that moment posts it. The replicated state does not record
-//! deliveries, so an event is lost if that member dies first.
+//! Every member sees each event, and the leader of that moment posts it. The replicated state does
+//! not record deliveries, so an event is lost if that member dies first.
 
 mod config;
 mod delivery;
@@ -138,7 +138,8 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     tokio::join!(following, reporting);
 }
 
-/// Whether this member won the last election. It applies its predecessor's last entries before a quorum has confirmed that.
+/// Whether this member won the last election. It applies its predecessor's last entries before a
+/// quorum has confirmed that.
 fn is_elected(consensus: &Consensus) -> bool {
     consensus.watch_leadership().borrow().leader == Some(consensus.id())
 }

@@ -179,7 +179,8 @@ fn node(n: u64) -> NodeId {
     NodeId::parse(&format!("n{n}")).unwrap()
 }
 
-/// The write of these tests: it registers node `n`, so the number of nodes shows which writes a member has.
+/// The write of these tests: it registers node `n`, so the number of nodes shows which writes a
+/// member has.
 fn register(n: u64) -> Command {
     let group = GroupName::parse("default").unwrap();
     Command::RegisterNode {
@@ -209,7 +210,8 @@ async fn expect_open_to_fail(config: ConsensusConfig) -> Code {
 async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
     let mut cluster = Cluster::start(3, 1_000).await;
     let leader = cluster.leader().await;
-    // With these timeouts, followers would wait for the leader's heartbeats longer than the test runs.
+    // With these timeouts, followers would wait for the leader's heartbeats longer than the test
+    // runs.
     cluster.election_ms = Some((60_000, 120_000));
     let followers: Vec<u64> = cluster
         .running

@@ -1,15 +1,18 @@
 //! The memory allocator, and its settings for each daemon.
 
-/// Members allocate many small objects on several threads, for which this is faster than the C library's allocator.
+/// Members allocate many small objects on several threads, for which this is faster than the C
+/// library's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Number of mimalloc's option `mi_option_purge_delay`: for how many milliseconds freed memory stays with the process.
+/// Number of mimalloc's option `mi_option_purge_delay`: for how many milliseconds freed memory
+/// stays with the process.
 const PURGE_DELAY_OPTION: i32 = 15;
 const PURGE_DELAY_MS: std::ffi::c_long = 10;
 
-/// An environment variable with which a new process reserves no address space in advance. By default mimalloc reserves
-/// 1 GiB, and a limit on address space that is set later does not cover what it allocates there.
+/// An environment variable with which a new process reserves no address space in advance. By
+/// default mimalloc reserves 1 GiB, and a limit on address space that is set later does not cover
+/// what it allocates there.
 pub const NO_RESERVE: (&str, &str) = ("MIMALLOC_ARENA_RESERVE", "0");
 
 /// Like [`tune_for_agent`], and turns huge pages off: a burst of agents leaves them mostly empty.
@@ -19,8 +22,9 @@ pub fn tune_for_member() {
     tune_for_agent();
 }
 
-/// Returns freed memory to the kernel after 10 ms. Without any delay, an agent spends much of its time on page faults.
-/// Huge pages stay as they are, because a Kong that the agent starts would inherit the switch.
+/// Returns freed memory to the kernel after 10 ms. Without any delay, an agent spends much of its
+/// time on page faults. Huge pages stay as they are, because a Kong that the agent starts would
+/// inherit the switch.
 ///
 /// Call this before starting a second thread.
 pub fn tune_for_agent() {

@@ -1,8 +1,8 @@
 //! The command line as clap types, one file per noun. It holds no behaviour.
 //! The doc comments on commands and arguments are their help texts.
 //!
-//! Shared arguments come last in a command, each set under its own heading, in the order of use: source, target, rollout,
-//! operation.
+//! Shared arguments come last in a command, each set under its own heading, in the order of use:
+//! source, target, rollout, operation.
 
 mod audit;
 mod auth;
@@ -101,11 +101,12 @@ pub struct Global {
     /// Work on the Kong of this machine, without a cluster or an agent.
     #[arg(long, global = true, help_heading = "One Kong")]
     pub local: bool,
-    /// With --local: configuration file that Kong is started with. Default: as last time, as in its start command, or
-    /// /etc/kong/kong.conf.
+    /// With --local: configuration file that Kong is started with. Default: as last time, as in its
+    /// start command, or /etc/kong/kong.conf.
     #[arg(long, global = true, value_name = "FILE", help_heading = "One Kong")]
     pub conf: Option<PathBuf>,
-    /// With --local: prefix directory of Kong. Default: as last time, as in kong.conf, or that of the running Kong.
+    /// With --local: prefix directory of Kong. Default: as last time, as in kong.conf, or that of
+    /// the running Kong.
     #[arg(long, global = true, value_name = "DIR", help_heading = "One Kong")]
     pub prefix: Option<PathBuf>,
 }
@@ -163,7 +164,8 @@ pub enum Command {
     },
     /// Open the dashboard in a browser, already logged in.
     ///
-    /// kctl serves it on 127.0.0.1 with your credentials until Ctrl-C. The link that it prints logs in one browser.
+    /// kctl serves it on 127.0.0.1 with your credentials until Ctrl-C. The link that it prints logs
+    /// in one browser.
     Dashboard(DashboardArgs),
     /// List who changed what and why, oldest first.
     Audit(AuditArgs),
@@ -176,7 +178,8 @@ pub enum Command {
         /// A code such as PLUGIN_BUSY. Without one, kctl lists all codes.
         code: Option<String>,
     },
-    /// Run a whole cluster on this machine, with simulated Kong nodes unless --kong names a real Kong.
+    /// Run a whole cluster on this machine, with simulated Kong nodes unless --kong names a real
+    /// Kong.
     Dev(DevArgs),
     /// Read or edit the `plugins` list of a kong.conf; needs no control plane.
     #[command(subcommand)]

@@ -1,4 +1,5 @@
-//! Calls the leader: tries the members in turn, follows redirections, and retries calls that are safe to repeat.
+//! Calls the leader: tries the members in turn, follows redirections, and retries calls that are
+//! safe to repeat.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -207,7 +208,8 @@ impl Client {
         })
     }
 
-    /// Connects to the member that answers first, without retries. A follower forwards calls to the leader.
+    /// Connects to the member that answers first, without retries. A follower forwards calls to the
+    /// leader.
     ///
     /// # Errors
     /// That of the last member to fail.
@@ -275,7 +277,8 @@ impl Client {
         Ok(self.call(call).await?.into_inner())
     }
 
-    /// Makes a call to the leader. The call must be safe to repeat: a read, or a write with a request id.
+    /// Makes a call to the leader. The call must be safe to repeat: a read, or a write with a
+    /// request id.
     ///
     /// # Errors
     /// The call's own fault, or `UNREACHABLE` / `NO_QUORUM` after 15 s of retries.
@@ -313,7 +316,8 @@ struct LeaderSearch<'a> {
     endpoint_tries: usize,
     /// How many tries failed because of credentials.
     rejections: usize,
-    /// The last fault that a member answered with. It tells the user more than `UNREACHABLE` from another member.
+    /// The last fault that a member answered with. It tells the user more than `UNREACHABLE` from
+    /// another member.
     last_member_fault: Option<Fault>,
 }
 

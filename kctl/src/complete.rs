@@ -139,7 +139,8 @@ where
     ArgValueCandidates::new(move || try_fetch().unwrap_or_default())
 }
 
-/// Picks the flags that choose a cluster from a line that does not parse yet, and adds their environment variables.
+/// Picks the flags that choose a cluster from a line that does not parse yet, and adds their
+/// environment variables.
 fn parse_connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
     // Bash splits words at `=` and `:`.
     let mut words: Vec<String> = Vec::new();

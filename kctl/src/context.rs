@@ -48,7 +48,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// What connections need to be encrypted. A token names its cluster's authority, so it is enough by itself.
+    /// What connections need to be encrypted. A token names its cluster's authority, so it is
+    /// enough by itself.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
@@ -227,15 +228,16 @@ pub fn choose_name(global: &Global) -> Result<String, Fault> {
         .unwrap_or_else(|| DEFAULT_CONTEXT_NAME.into()))
 }
 
-/// The context in which a login at `url` stores `token`. It never replaces the token of another cluster, unless the user
-/// names that context.
+/// The context in which a login at `url` stores `token`. It never replaces the token of another
+/// cluster, unless the user names that context.
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Result<String, Fault> {
     let current = choose_name(global)?;
     let contexts = load_file()?.contexts;
-    // A forwarded port may lead to another cluster each time, so the authority has to be the same too.
+    // A forwarded port may lead to another cluster each time, so the authority has to be the same
+    // too.
     let is_same_cluster = |context: &Context| {
         let stored = context
             .token
@@ -263,7 +265,8 @@ pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Resul
         .unwrap_or(current))
 }
 
-/// Changes the configuration file, and keeps everything else in it, comments included. Only its owner can read it afterwards.
+/// Changes the configuration file, and keeps everything else in it, comments included. Only its
+/// owner can read it afterwards.
 ///
 /// # Errors
 /// `CONFIG_INVALID`.

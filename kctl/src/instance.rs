@@ -142,7 +142,8 @@ pub fn with_priority(package: &Package, priority: i32) -> Result<Package, Fault>
     })
 }
 
-/// Why a plugin cannot be changed as requested, and what to do. [`make`] adds the request to the message.
+/// Why a plugin cannot be changed as requested, and what to do. [`make`] adds the request to the
+/// message.
 fn unsupported(why: String, hint: &str) -> Fault {
     Fault::new(Code::INSTANCE_UNSUPPORTED, why).hint(hint)
 }

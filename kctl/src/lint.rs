@@ -1,8 +1,9 @@
-//! Checks a plugin the way Kong would load it, without Kong: reads its files and loads them in an isolated LuaJIT.
+//! Checks a plugin the way Kong would load it, without Kong: reads its files and loads them in an
+//! isolated LuaJIT.
 //!
 //! 1. [`check`] turns a package into a [`job`], and [`child`] starts this executable again for it.
-//! 2. That process ([`isolated`]) has no files, no network, and little time and memory. It loads the
-//!    plugin as Kong would (`lua/judge.lua`), and checks the source text ([`scan`]).
+//! 2. That process ([`isolated`]) has no files, no network, and little time and memory. It loads
+//!    the plugin as Kong would (`lua/judge.lua`), and checks the source text ([`scan`]).
 //! 3. [`report`] applies the [`rules`] and the user's policies, and [`show`] formats the result.
 //!
 //! A plugin can harm only its own child process; a child that dies is a finding.

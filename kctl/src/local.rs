@@ -1,12 +1,13 @@
-//! `--local`: runs a command on the Kong of this machine, with a member and an agent inside this process.
+//! `--local`: runs a command on the Kong of this machine, with a member and an agent inside this
+//! process.
 //!
 //! 1. Check the command line ([`request`]).
 //! 2. Lock the data directory ([`directory`]), and find Kong ([`kong`]).
 //! 3. Start the member and the agent ([`daemons`]).
 //! 4. Finish earlier work, run the command, and wait until the daemons are idle ([`settle`]).
 //!
-//! They are the same member and agent as in a cluster, and the commands are the same too. Both can be killed at any moment,
-//! so the next command only has to start them again and wait.
+//! They are the same member and agent as in a cluster, and the commands are the same too. Both can
+//! be killed at any moment, so the next command only has to start them again and wait.
 
 mod daemons;
 pub mod directory;

@@ -1,7 +1,7 @@
 //! Prints results on standard output in the requested format, and notes on standard error.
 //!
-//! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`], which adapt the
-//! commands in them for `--local`. Users' data goes through [`Printer::print_data`],
+//! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`], which adapt
+//! the commands in them for `--local`. Users' data goes through [`Printer::print_data`],
 //! [`Printer::print_list`] and [`Printer::print_text`], which change nothing.
 
 mod suggestions;
@@ -92,7 +92,8 @@ impl Printer {
         render_table(table.get(first_row..).unwrap_or_default())
     }
 
-    /// Prints one value: `text` in a table format, `name` with `-o name`, else the serialized value.
+    /// Prints one value: `text` in a table format, `name` with `-o name`, else the serialized
+    /// value.
     pub fn print_value<T: Serialize>(
         &self,
         value: &T,
@@ -123,7 +124,8 @@ impl Printer {
         write(text.as_bytes())
     }
 
-    /// Prints several values: as a table, by name, or serialized. `table` gets `true` for `-o wide`.
+    /// Prints several values: as a table, by name, or serialized. `table` gets `true` for
+    /// `-o wide`.
     pub fn print_list<T: Serialize>(
         &self,
         values: &[T],

@@ -54,7 +54,8 @@ pub async fn follow(
     views.pop().ok_or(CliError::Unfinished)
 }
 
-/// Follows several operations at once, each given as (label of its lines, id). Returns them in the same order.
+/// Follows several operations at once, each given as (label of its lines, id). Returns them in the
+/// same order.
 ///
 /// # Errors
 /// Those of [`follow`].
@@ -116,7 +117,8 @@ pub async fn follow_all(
             note!("still in progress; watch it again: {}", watch_commands());
             Err(CliError::Unfinished)
         }
-        // With --local, the operation would stop with this process. The daemons handle the signal then.
+        // With --local, the operation would stop with this process. The daemons handle the signal
+        // then.
         _ = tokio::signal::ctrl_c(), if !client.is_local => {
             eprintln!("\nno longer watching; {what_continues}: {}", watch_commands());
             Err(CliError::Interrupted)
@@ -228,7 +230,8 @@ fn describe_wait(wait: &WaitingOn) -> String {
     format!("waiting on {subject}{reason} {message}")
 }
 
-/// What clients get from the former release and from the new one, as a table. Empty until a node runs the new one.
+/// What clients get from the former release and from the new one, as a table. Empty until a node
+/// runs the new one.
 pub fn render_traffic_table(view: &OperationView) -> String {
     let sides = evidence::traffic_rows(view)
         .into_iter()

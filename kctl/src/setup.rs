@@ -3,8 +3,9 @@
 //! The command checks its input and reads the [`machine`]. From these facts, [`plan`] decides the
 //! steps, without I/O. [`execute`] runs them; `--dry-run` only prints them.
 //!
-//! A plan has only the steps that are still missing, so a repeat continues where a failure left off. The first step
-//! uses the join token: a token that the cluster rejects leaves the machine as it was.
+//! A plan has only the steps that are still missing, so a repeat continues where a failure left
+//! off. The first step uses the join token: a token that the cluster rejects leaves the machine as
+//! it was.
 
 pub mod address;
 pub mod execute;
@@ -54,7 +55,8 @@ struct StepView {
     description: String,
 }
 
-/// Prints the result. `result_text` is the text for a run that was not dry; its steps were printed as they ended.
+/// Prints the result. `result_text` is the text for a run that was not dry; its steps were printed
+/// as they ended.
 pub fn print_report(
     printer: &Printer,
     plan: &Plan,

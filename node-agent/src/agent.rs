@@ -452,7 +452,8 @@ impl Agent {
             .create_link_dir(self.ledger.reserve_link_dir_number(), wanted, links)
     }
 
-    /// Deletes the link directories that nothing uses, and ends the plugin servers that only they needed.
+    /// Deletes the link directories that nothing uses, and ends the plugin servers that only they
+    /// needed.
     async fn delete_idle_link_dirs(&self, observed: &NodeObservation) -> Result<(), Failure> {
         self.gateway.maintain_servers().await;
         self.packages
@@ -467,7 +468,8 @@ impl Agent {
         plugin_stays: bool,
         observed: &NodeObservation,
     ) -> Result<(), Failure> {
-        // Delete the link directories that link to the files first, so that no dangling link remains.
+        // Delete the link directories that link to the files first, so that no dangling link
+        // remains.
         self.delete_idle_link_dirs(observed).await?;
         if !plugin_stays && self.packages.is_reachable(plugin, placement) {
             self.ensure_files_not_required(plugin, placement, observed)
@@ -494,7 +496,8 @@ impl Agent {
     }
 }
 
-/// Waits until fewer than `old_workers` old workers of Kong are left. `since` is the time of the last action.
+/// Waits until fewer than `old_workers` old workers of Kong are left. `since` is the time of the
+/// last action.
 async fn wait_for_old_worker_exit(gateway: &dyn Gateway, old_workers: u32, since: Instant) {
     if old_workers == 0 {
         return std::future::pending().await;

@@ -54,11 +54,12 @@ struct Attempt {
     /// The last preflight together with other plugins that passed.
     #[serde(skip)]
     shared: Option<SharedPass>,
-    /// A preflight or reload together with other plugins failed. The next one has as few plugins as possible, to find the
-    /// faulty one.
+    /// A preflight or reload together with other plugins failed. The next one has as few plugins as
+    /// possible, to find the faulty one.
     #[serde(default)]
     alone: bool,
-    /// The last try waited for a configuration that uses a plugin. Unlike `waiting`, this is stored, for the boot gate.
+    /// The last try waited for a configuration that uses a plugin. Unlike `waiting`, this is
+    /// stored, for the boot gate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     in_use: bool,
     /// A preflight has passed under this grant.
@@ -155,14 +156,15 @@ impl Attempts {
             .as_ref()
     }
 
-    /// Whether the last try waited because Kong's configuration uses a plugin that it would have dropped.
+    /// Whether the last try waited because Kong's configuration uses a plugin that it would have
+    /// dropped.
     pub fn was_in_use(&self, plugin: &PluginName, grant: Grant) -> bool {
         self.get(plugin, grant)
             .is_some_and(|attempt| attempt.in_use)
     }
 
-    /// Whether the list with this release, or without the plugin, passed the preflight recently. The grant does not
-    /// matter, because the files of a release do not change.
+    /// Whether the list with this release, or without the plugin, passed the preflight recently.
+    /// The grant does not matter, because the files of a release do not change.
     pub fn has_passed(
         &self,
         plugin: &PluginName,
@@ -177,7 +179,8 @@ impl Attempts {
         })
     }
 
-    /// The preflight to repeat, if the plugin passed it only together with changes that `wanted` lacks.
+    /// The preflight to repeat, if the plugin passed it only together with changes that `wanted`
+    /// lacks.
     pub fn passed_only_with_others(
         &self,
         plugin: &PluginName,
@@ -195,8 +198,8 @@ impl Attempts {
         lacks_one.then_some(shared.how)
     }
 
-    /// Whether the preflight that a spec asks for has passed. An earlier one does not count, because the plugin's
-    /// configurations may have changed, or were not checked then.
+    /// Whether the preflight that a spec asks for has passed. An earlier one does not count,
+    /// because the plugin's configurations may have changed, or were not checked then.
     pub fn has_passed_step(
         &self,
         plugin: &PluginName,
@@ -226,9 +229,9 @@ impl Attempts {
         self.get(plugin, grant).is_some_and(|attempt| attempt.alone)
     }
 
-    /// Records that a change of these plugins failed for good. Returns whether all of them count as failed. If several
-    /// plugins fail together, any of them may be the cause, so each is tried alone next, unless that has happened
-    /// already.
+    /// Records that a change of these plugins failed for good. Returns whether all of them count as
+    /// failed. If several plugins fail together, any of them may be the cause, so each is tried
+    /// alone next, unless that has happened already.
     pub fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
         let were_tried_alone = plugins
             .iter()

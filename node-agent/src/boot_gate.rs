@@ -13,7 +13,8 @@
 //! environment that only it knows. An agent that starts later finds everything in place and proves
 //! it without a reload.
 //!
-//! Beside a running agent, the boot gate only deletes stale sockets. It keeps Kong down only for a plugin; see [`Obstacle`].
+//! Beside a running agent, the boot gate only deletes stale sockets. It keeps Kong down only for a
+//! plugin; see [`Obstacle`].
 
 pub mod fallback;
 mod files;
@@ -132,7 +133,8 @@ pub struct BootGateOptions {
     pub best_effort: bool,
     /// What Kong starts with if no member answers and the node has no earlier spec.
     pub fallback: Option<Fallback>,
-    /// False for a command that needs the plugins of an ephemeral node, but is no node, such as a migration job.
+    /// False for a command that needs the plugins of an ephemeral node, but is no node, such as a
+    /// migration job.
     pub registers: bool,
     pub next_step: NextStep,
 }
@@ -142,8 +144,8 @@ pub struct BootGateOptions {
 pub enum NextStep {
     /// Others start Kong, so the gate first tests that Kong can load the plugins.
     Exits,
-    /// It starts Kong with the values of kong.conf, which is the test. The file is new, so the spec alone says which plugins
-    /// are kctl's.
+    /// It starts Kong with the values of kong.conf, which is the test. The file is new, so the spec
+    /// alone says which plugins are kctl's.
     StartsKong,
 }
 
@@ -161,8 +163,8 @@ impl BootGateOptions {
         }
     }
 
-    /// Whether the gate goes on without a spec or a release. A container's kong.conf is new, so leaving it unchanged would lose
-    /// the plugins that the node has.
+    /// Whether the gate goes on without a spec or a release. A container's kong.conf is new, so
+    /// leaving it unchanged would lose the plugins that the node has.
     fn may_start_incomplete(&self) -> bool {
         self.best_effort && self.next_step == NextStep::StartsKong
     }
@@ -202,7 +204,8 @@ impl BootOutcome {
         }
     }
 
-    /// Whether Kong starts from the fallback, or with an incomplete result that `--best-effort` accepts.
+    /// Whether Kong starts from the fallback, or with an incomplete result that `--best-effort`
+    /// accepts.
     pub fn is_degraded(&self, best_effort: bool) -> bool {
         self.is_fallback || (best_effort && self.is_incomplete)
     }
@@ -221,8 +224,8 @@ impl BootOutcome {
 /// Prepares the node.
 ///
 /// # Errors
-/// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of kong.conf, and those
-/// of a list that does not load. After an error kong.conf is unchanged.
+/// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of
+/// kong.conf, and those of a list that does not load. After an error kong.conf is unchanged.
 pub async fn prepare_node(
     config: &Config,
     options: &BootGateOptions,
@@ -256,7 +259,8 @@ pub async fn prepare_node(
         mut sources,
     } = look_up_spec(config, wait, options.registers, &mut ledger, status).await;
     let record = ledger.record();
-    // A container goes on even then: its kong.conf is new, and needs the plugins that the node keeps.
+    // A container goes on even then: its kong.conf is new, and needs the plugins that the node
+    // keeps.
     if is_released(record) && options.next_step == NextStep::Exits {
         return Ok(BootOutcome::unchanged(DECOMMISSIONED_MESSAGE));
     }
@@ -309,7 +313,8 @@ pub async fn prepare_node(
     )
     .await?;
 
-    // Record the names before writing kong.conf. The agent leaves names alone that it has not recorded as its own.
+    // Record the names before writing kong.conf. The agent leaves names alone that it has not
+    // recorded as its own.
     ledger.update("ledger.managed", |record| {
         record.managed.extend(managed_names);
         record.takes_over = spec.is_none();
@@ -409,7 +414,8 @@ async fn link_and_test(
     };
 
     let outcome = match next_step {
-        // Under `run`, Kong's query starts the servers, so that a command that needs none gets none.
+        // Under `run`, Kong's query starts the servers, so that a command that needs none gets
+        // none.
         NextStep::StartsKong => kong.set_up_servers(wanted).await.map(|()| None),
         NextStep::Exits => test_plugins(kong, wanted, &environment).await,
     };
@@ -422,7 +428,8 @@ async fn link_and_test(
     })
 }
 
-/// Starts the plugin servers, and tests the list. Returns `Ok(Some(why))` if the test could not run.
+/// Starts the plugin servers, and tests the list. Returns `Ok(Some(why))` if the test could not
+/// run.
 async fn test_plugins(
     kong: &Kong,
     wanted: &WantedPlugins,
@@ -490,7 +497,8 @@ pub(crate) fn to_fault(failure: Failure) -> Fault {
     Fault::new(failure.code, failure.message).hint(hint)
 }
 
-/// Runs while an agent holds the state directory: changes nothing, and lets Kong start if everything is in place.
+/// Runs while an agent holds the state directory: changes nothing, and lets Kong start if
+/// everything is in place.
 fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
     let record = Ledger::peek(&config.state_dir)?;
     if is_released(&record) {

@@ -30,7 +30,8 @@ use crate::members::Members;
 const FILE: &str = "certificates";
 /// How long a rejected agent tries its join token before it goes on with its certificate.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shortest time between two renewals because of age. To a clock that is days ahead, every new certificate looks old.
+/// Shortest time between two renewals because of age. To a clock that is days ahead, every new
+/// certificate looks old.
 const RENEW_EVERY: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Debug)]
@@ -76,7 +77,8 @@ pub fn read_join_token(config: &Config) -> Result<Option<Token>, Fault> {
     let Some(mut token) = join_token(config.join_token.as_deref())? else {
         return Ok(None);
     };
-    // The configured addresses may be the only ones in reach. The token must not travel in the clear.
+    // The configured addresses may be the only ones in reach. The token must not travel in the
+    // clear.
     let configured = config
         .control_plane
         .iter()
@@ -106,8 +108,8 @@ impl Certificates {
         })
     }
 
-    /// Gets the node's certificate: from its configuration, from an earlier start, or for a token. A cluster without encryption
-    /// needs none. `nonce`: that of the ledger.
+    /// Gets the node's certificate: from its configuration, from an earlier start, or for a token.
+    /// A cluster without encryption needs none. `nonce`: that of the ledger.
     ///
     /// # Errors
     /// `JOIN_TOKEN_REQUIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
@@ -179,8 +181,8 @@ impl Certificates {
         self.adopt(material)
     }
 
-    /// Replaces a certificate that the cluster rejects, if the agent has a join token. Tries once for each start, so that a token
-    /// for many nodes is not used up by one.
+    /// Replaces a certificate that the cluster rejects, if the agent has a join token. Tries once
+    /// for each start, so that a token for many nodes is not used up by one.
     pub async fn rejoin(&self) {
         let Some(credentials) = self.unused_token.lock().take() else {
             return;
@@ -197,7 +199,8 @@ impl Certificates {
         }
     }
 
-    /// Checks that the stored certificate is this installation's. An expired one may still be good for a renewal.
+    /// Checks that the stored certificate is this installation's. An expired one may still be good
+    /// for a renewal.
     fn check(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
         let why = match self.keys.holder() {
             None => "it has no certificate",
@@ -269,7 +272,8 @@ impl Certificates {
         self.keys.replace(material)
     }
 
-    /// Reads the operator's files again. While they do not fit together, the former certificate stays in use.
+    /// Reads the operator's files again. While they do not fit together, the former certificate
+    /// stays in use.
     pub fn reread(&self) {
         let Source::Operator(files) = &self.source else {
             return;
@@ -281,8 +285,9 @@ impl Certificates {
         }
     }
 
-    /// Follows the cluster's authorities in `trusted`, and renews the certificate if it is old or the newest one did not issue it.
-    /// Returns whether to connect again, so that the leader sees the certificate of a new authority.
+    /// Follows the cluster's authorities in `trusted`, and renews the certificate if it is old or
+    /// the newest one did not issue it. Returns whether to connect again, so that the leader sees
+    /// the certificate of a new authority.
     ///
     /// # Errors
     /// Those of the request; the former certificate still counts.
@@ -323,7 +328,8 @@ impl Certificates {
         Ok(changes_authority)
     }
 
-    /// Renews a certificate that expired while the agent or the cluster was off. No session begins with it.
+    /// Renews a certificate that expired while the agent or the cluster was off. No session begins
+    /// with it.
     ///
     /// # Errors
     /// Those of the request: `CERTIFICATE_EXPIRED` if it is too late, `CERTIFICATE_REVOKED`.

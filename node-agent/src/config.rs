@@ -36,7 +36,8 @@ pub struct Config {
     /// gRPC URLs of the control plane's members, in any order. A join token names them too.
     #[serde(default)]
     pub control_plane: Vec<String>,
-    /// Lets this node join an encrypted cluster; made by `kctl node token create`. `KCTL_JOIN_TOKEN` wins over it.
+    /// Lets this node join an encrypted cluster; made by `kctl node token create`.
+    /// `KCTL_JOIN_TOKEN` wins over it.
     pub join_token: Option<String>,
     #[serde(default)]
     pub tls: TlsFiles,
@@ -56,8 +57,8 @@ pub struct Config {
     pub drift: Drift,
     #[serde(default)]
     pub kong: KongSection,
-    /// Public keys of minisign. If there are any, the agent uses only plugins that one of them signed, whatever the control
-    /// plane asks for.
+    /// Public keys of minisign. If there are any, the agent uses only plugins that one of them
+    /// signed, whatever the control plane asks for.
     #[serde(default)]
     pub signed_by: BTreeSet<String>,
     /// Commands that take the node out of its load balancer and bring it back.
@@ -108,9 +109,11 @@ pub struct KongSection {
     /// The file the running Kong was started with.
     pub conf: Option<PathBuf>,
     pub prefix: Option<PathBuf>,
-    /// The template that Kong is started with (`--nginx-conf`); by default the one in its unit or command line.
+    /// The template that Kong is started with (`--nginx-conf`); by default the one in its unit or
+    /// command line.
     pub nginx_conf: Option<PathBuf>,
-    /// A file with the `Kong-Admin-Token` of a user who may read and write plugins, if the Admin API requires one.
+    /// A file with the `Kong-Admin-Token` of a user who may read and write plugins, if the Admin
+    /// API requires one.
     pub admin_token_file: Option<PathBuf>,
     /// A client certificate and its key, if the Admin or the Status API requires one.
     pub admin_cert_file: Option<PathBuf>,
@@ -121,9 +124,11 @@ pub struct KongSection {
     pub apply: Apply,
     /// Shortest time between two reloads. Restoring the previous configuration does not wait.
     pub reload_interval_ms: Option<u64>,
-    /// How many sets of old workers may still run when a reload adds another. Each uses its own memory.
+    /// How many sets of old workers may still run when a reload adds another. Each uses its own
+    /// memory.
     pub max_old_generations: Option<usize>,
-    /// Variables for the servers of plugins in Go, by plugin. They also get the variables that nginx's `env` directive names.
+    /// Variables for the servers of plugins in Go, by plugin. They also get the variables that
+    /// nginx's `env` directive names.
     pub server_env: BTreeMap<PluginName, Variables>,
 }
 

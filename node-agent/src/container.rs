@@ -1,4 +1,5 @@
-//! `run`: the first process of Kong's container. It passes the boot gate, starts Kong, and keeps the agent beside it.
+//! `run`: the first process of Kong's container. It passes the boot gate, starts Kong, and keeps
+//! the agent beside it.
 //!
 //! ```text
 //! run ──▶ boot gate ──▶ a job: becomes the command
@@ -9,10 +10,11 @@
 //! A command that runs Kong in the foreground is a *node*. Any other command, such as
 //! `kong migrations up`, is a *job*: it gets the group's plugins, but no agent.
 //!
-//! With a fallback or `--best-effort`, the command also starts without a member. The agent joins once one answers, and then
-//! treats the missing plugins like any other change of its spec.
+//! With a fallback or `--best-effort`, the command also starts without a member. The agent joins
+//! once one answers, and then treats the missing plugins like any other change of its spec.
 //!
-//! The container's own files may be read-only, so the agent edits a copy of kong.conf ([`kong_settings`]).
+//! The container's own files may be read-only, so the agent edits a copy of kong.conf
+//! ([`kong_settings`]).
 
 mod agent;
 mod directory;
@@ -94,7 +96,8 @@ pub fn command(daemon: Daemon) -> clap::Command {
         .arg(command_line.value_parser(value_parser!(OsString)).help("The container's entrypoint and its arguments"))
 }
 
-/// Runs `run`. The process ends with the exit code of the command, or with 1 if the command was not started.
+/// Runs `run`. The process ends with the exit code of the command, or with 1 if the command was not
+/// started.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.run_main(command(daemon), args, |args, file, _| {
         let command_line: Vec<OsString> = args

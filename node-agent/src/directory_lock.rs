@@ -16,11 +16,13 @@ use kctl_shared::fault::Fault;
 use crate::guarded::{Place, is_same_file};
 use crate::rights::Rights;
 
-/// How long to wait for a lock. A child of a killed agent holds it until the child has executed its program.
+/// How long to wait for a lock. A child of a killed agent holds it until the child has executed its
+/// program.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The name of the file that is locked. Every user who can read a directory could lock the directory itself.
+/// The name of the file that is locked. Every user who can read a directory could lock the
+/// directory itself.
 pub const LOCK_FILE: &str = ".kctl-lock";
 
 /// A lock that is held until dropped.
@@ -57,7 +59,8 @@ impl DirectoryLock {
     }
 }
 
-/// The lock of one directory. Only root and the directory's owner can open its file. Dropping it deletes the file.
+/// The lock of one directory. Only root and the directory's owner can open its file. Dropping it
+/// deletes the file.
 #[derive(Debug)]
 pub struct LockFile {
     /// `None` if this process cannot create the file, as on a full disk.

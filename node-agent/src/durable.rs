@@ -1,7 +1,7 @@
 //! Writes files in durable steps: each is on the disk before the next one starts.
 //!
-//! Every step has a name. Between its parts it passes named points ([`faults`]), where a test can kill the process, let
-//! the step fail, or simulate a power cut. [`STEPS`] lists them all.
+//! Every step has a name. Between its parts it passes named points ([`faults`]), where a test can
+//! kill the process, let the step fail, or simulate a power cut. [`STEPS`] lists them all.
 
 pub mod faults;
 
@@ -76,8 +76,8 @@ pub(crate) const EXIT_DISK_STATE_UNKNOWN: i32 = 70;
 /// Bytes that must stay free on the disk besides the ones to write.
 pub const HEADROOM: u64 = 4 << 20;
 
-/// Syncs a file or directory. If that fails, the process exits: the content of the disk is unknown then, and a second
-/// sync may wrongly report success.
+/// Syncs a file or directory. If that fails, the process exits: the content of the disk is unknown
+/// then, and a second sync may wrongly report success.
 pub fn sync(file: &File) {
     if let Err(error) = file.sync_all() {
         tracing::error!(%error, "{}: exiting, because the content of the disk is unknown", Code::SYNC_FAILED);
@@ -93,7 +93,8 @@ pub fn sync_directory(directory: &Path) -> io::Result<()> {
     sync_directories(&[directory.to_owned()])
 }
 
-/// Creates `path` and its missing parents, with mode 0755 whatever the umask is. Does not sync them.
+/// Creates `path` and its missing parents, with mode 0755 whatever the umask is. Does not sync
+/// them.
 ///
 /// # Errors
 /// Those of `mkdir`.
@@ -173,8 +174,8 @@ fn write_unsynced(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> i
     Ok(file)
 }
 
-/// Like [`write_new`] for several files, in existing directories. Writes all of them first and then syncs them in
-/// parallel, which takes hardly longer than one sync.
+/// Like [`write_new`] for several files, in existing directories. Writes all of them first and then
+/// syncs them in parallel, which takes hardly longer than one sync.
 ///
 /// # Errors
 /// As [`write_new`].
@@ -205,7 +206,8 @@ pub fn sync_directories(directories: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs files in parallel. Syncs that wait at the same time share one write of the file system's journal.
+/// Syncs files in parallel. Syncs that wait at the same time share one write of the file system's
+/// journal.
 fn sync_together(files: &[File]) {
     if let [file] = files {
         return sync(file);
@@ -273,7 +275,8 @@ pub fn replace(step: &'static str, path: &Path, bytes: &[u8]) -> io::Result<()> 
     replace_all(&[Replacement { step, path, bytes }])
 }
 
-/// Replaces each file atomically, in any order. Syncs them in parallel, so it takes hardly longer than for one.
+/// Replaces each file atomically, in any order. Syncs them in parallel, so it takes hardly longer
+/// than for one.
 ///
 /// # Errors
 /// Those of `open`, `write` and `rename`. Each file then has its old or its new content.

@@ -1,7 +1,7 @@
 //! The entry point of `kctl node-agent`: dispatches its subcommands, and starts the daemon.
 //!
-//! The daemon has four tasks, which [`run`] connects with channels: the session with the leader, the
-//! agent's main loop, and two workers for Kong's plugin entities.
+//! The daemon has four tasks, which [`run`] connects with channels: the session with the leader,
+//! the agent's main loop, and two workers for Kong's plugin entities.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -146,7 +146,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let _lua_dir_lock = DirectoryLock::acquire(&[&config.lua_dir])?;
     let identity = Identity::new(&config, ledger.record());
 
-    // Observe Kong before the first message to the control plane, so that its first status is correct.
+    // Observe Kong before the first message to the control plane, so that its first status is
+    // correct.
     let KongObservation {
         facts: kong,
         shipped,

@@ -1,7 +1,7 @@
 //! The interface to Kong: everything the agent needs from a gateway, in the agent's terms.
 //!
-//! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works the same with a real
-//! Kong and with the stand-in. It is built from these parts:
+//! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works
+//! the same with a real Kong and with the stand-in. It is built from these parts:
 //!
 //! | Module | Job |
 //! |---|---|
@@ -63,8 +63,8 @@ pub struct KongObservation {
     pub dialect: Dialect,
     /// What the Kong on the disk ships.
     pub shipped: Arc<KongLibraries>,
-    /// Names in the conf file's directive as the next `prepare` would read them (`bundled` included); `None` when the
-    /// file cannot be read or parsed, with the reason in `trouble`.
+    /// Names in the conf file's directive as the next `prepare` would read them (`bundled`
+    /// included); `None` when the file cannot be read or parsed, with the reason in `trouble`.
     pub conf_plugins: Option<Vec<String>>,
     /// Names in the prefix's `.kong_env`: what the next HUP loads.
     pub prepared_plugins: Option<Vec<String>>,
@@ -77,19 +77,21 @@ pub struct KongObservation {
     pub conf_servers: BTreeSet<Digest>,
     /// The nginx settings of the last `prepare`, from the file or the environment.
     pub prepared_nginx: BTreeSet<NginxSetting>,
-    /// Names and versions that the running Kong reports (`plugins.available_on_server`); without an Admin API, the
-    /// names that its workers were started with. `None` when neither is known.
+    /// Names and versions that the running Kong reports (`plugins.available_on_server`); without an
+    /// Admin API, the names that its workers were started with. `None` when neither is known.
     pub loaded: Option<BTreeMap<String, Option<String>>>,
     pub enabled_in_cluster: Option<BTreeSet<String>>,
     /// Kong has plugin servers, so some of its plugins have no Lua files.
     pub has_plugin_servers: bool,
-    /// The user's part of `lua_package_path`, entries absolute; `None` when Kong was never prepared.
+    /// The user's part of `lua_package_path`, entries absolute; `None` when Kong was never
+    /// prepared.
     pub lua_path: Option<String>,
     /// Link directories that old workers may still read from.
     pub old_link_dirs: BTreeSet<PathBuf>,
     /// How many complete sets of workers the old ones amount to, rounded up.
     pub old_worker_sets: usize,
-    /// Beside the old workers, the memory limit has no room for the workers of a change and of its rollback.
+    /// Beside the old workers, the memory limit has no room for the workers of a change and of its
+    /// rollback.
     pub lacks_memory: bool,
     /// What keeps the agent from reading or changing this Kong.
     pub trouble: Option<Failure>,
@@ -99,10 +101,11 @@ pub struct KongObservation {
     pub is_unresponsive: bool,
     /// Kong is down because a restart by the agent did not finish.
     pub stopped_by_us: bool,
-    /// Names that the agent's last edit added or removed, while that edit is neither proven nor rolled back. The
-    /// running workers may differ from the files in these names.
+    /// Names that the agent's last edit added or removed, while that edit is neither proven nor
+    /// rolled back. The running workers may differ from the files in these names.
     pub unproven: BTreeSet<String>,
-    /// What else users should know, such as a Kong that must restart for every change, or a plugin server that is down.
+    /// What else users should know, such as a Kong that must restart for every change, or a plugin
+    /// server that is down.
     pub warnings: Vec<Failure>,
 }
 
@@ -118,20 +121,22 @@ pub struct Intent {
 /// How [`Changes::enact`] ended when it did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EnactError {
-    /// The running Kong did not change (no HUP was sent) and the files are as before. Final for this grant.
-    Refused(Failure),
-    /// A HUP was sent but the result could not be proven. The former configuration was restored and proven. Final for
+    /// The running Kong did not change (no HUP was sent) and the files are as before. Final for
     /// this grant.
+    Refused(Failure),
+    /// A HUP was sent but the result could not be proven. The former configuration was restored and
+    /// proven. Final for this grant.
     RolledBack(Failure),
-    /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet. [`Changes::roll_back`]
-    /// retries it.
+    /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet.
+    /// [`Changes::roll_back`] retries it.
     RollbackPending(Failure),
-    /// Nothing was changed, because something else must change first (Kong down, database unreachable, an entity in the
-    /// way). Retry later.
+    /// Nothing was changed, because something else must change first (Kong down, database
+    /// unreachable, an entity in the way). Retry later.
     Waiting(Failure),
 }
 
-/// How thoroughly a list of plugins is tested before the running Kong changes; ordered by thoroughness.
+/// How thoroughly a list of plugins is tested before the running Kong changes; ordered by
+/// thoroughness.
 #[derive(
     Clone,
     Copy,
@@ -193,7 +198,8 @@ pub struct ServerExit {
     pub message: String,
 }
 
-/// What Kong's logs tell of the time before the agent started. Each list is in the order of its log.
+/// What Kong's logs tell of the time before the agent started. Each list is in the order of its
+/// log.
 #[derive(Clone, Debug, Default)]
 pub struct LogHistory {
     /// The responses of each second, with the beginning of that second.
@@ -231,7 +237,8 @@ pub struct ConfigCheck {
 /// Callback that receives the current step.
 pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 
-/// All jobs of a gateway. No method has a default, so a simulated Kong has to say what it does for each.
+/// All jobs of a gateway. No method has a default, so a simulated Kong has to say what it does for
+/// each.
 pub trait Gateway: Runtime + Changes + Configurations + Traffic {}
 
 impl<T: Runtime + Changes + Configurations + Traffic> Gateway for T {}
@@ -239,27 +246,29 @@ impl<T: Runtime + Changes + Configurations + Traffic> Gateway for T {}
 /// Observes the running Kong.
 #[async_trait]
 pub trait Runtime: Send + Sync {
-    /// Reads the state of Kong. Cheap enough to call every few seconds. Never fails: errors are part of the answer.
+    /// Reads the state of Kong. Cheap enough to call every few seconds. Never fails: errors are
+    /// part of the answer.
     async fn observe(&self) -> KongObservation;
 
     /// Number of old workers that still run. Much cheaper than [`Self::observe`].
     fn old_workers(&self) -> u32;
 
-    /// Proves that the *running* Kong matches `wanted`: all workers are younger than the prepared configuration, `GET /`
-    /// on fresh connections shows the expected names, and the files that Lua resolves match the digests. Changes
-    /// nothing.
+    /// Proves that the *running* Kong matches `wanted`: all workers are younger than the prepared
+    /// configuration, `GET /` on fresh connections shows the expected names, and the files that Lua
+    /// resolves match the digests. Changes nothing.
     async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure>;
 }
 
 /// Changes Kong's list of plugins.
 #[async_trait]
 pub trait Changes: Send + Sync {
-    /// Test-loads the plugin list of `wanted` in a scratch prefix, and checks the configurations that `plugins` have in Kong
-    /// against the schemas of their new releases. The running Kong does not change. Returns the check that ran.
+    /// Test-loads the plugin list of `wanted` in a scratch prefix, and checks the configurations
+    /// that `plugins` have in Kong against the schemas of their new releases. The running Kong does
+    /// not change. Returns the check that ran.
     ///
     /// # Errors
-    /// The code names the cause (`PREFLIGHT_FAILED`, `MISSING_DEPENDENCY`, `NODE_ALREADY_BROKEN`, `CONFIG_BREAKS`,
-    /// `EFFECTIVE_CONFIG_DIFFERS`, …), the message quotes Kong.
+    /// The code names the cause (`PREFLIGHT_FAILED`, `MISSING_DEPENDENCY`, `NODE_ALREADY_BROKEN`,
+    /// `CONFIG_BREAKS`, `EFFECTIVE_CONFIG_DIFFERS`, …), the message quotes Kong.
     async fn preflight(
         &self,
         wanted: &WantedPlugins,
@@ -267,7 +276,8 @@ pub trait Changes: Send + Sync {
         plugins: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure>;
 
-    /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be broken too.
+    /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be
+    /// broken too.
     async fn preflight_start(
         &self,
         wanted: &WantedPlugins,
@@ -278,16 +288,17 @@ pub trait Changes: Send + Sync {
     /// While Kong is down: tests a change of `plugin`, and makes Kong's next start load `wanted`.
     ///
     /// # Errors
-    /// `KONG_RUNNING`, and those of the preflight and of migrations. kong.conf is unchanged after each.
+    /// `KONG_RUNNING`, and those of the preflight and of migrations. kong.conf is unchanged after
+    /// each.
     async fn arrange_start(
         &self,
         wanted: &WantedPlugins,
         plugin: &PluginName,
     ) -> Result<(), Failure>;
 
-    /// Makes the running Kong match `wanted` and proves it: edit conf, prepare, reload, prove. Steps that are already
-    /// done are skipped, so a retry after a crash sends at most one more HUP. If the proof fails, it rolls back to
-    /// `before`, the last proven state.
+    /// Makes the running Kong match `wanted` and proves it: edit conf, prepare, reload, prove.
+    /// Steps that are already done are skipped, so a retry after a crash sends at most one more
+    /// HUP. If the proof fails, it rolls back to `before`, the last proven state.
     async fn enact(
         &self,
         wanted: &WantedPlugins,
@@ -296,22 +307,23 @@ pub trait Changes: Send + Sync {
         progress: Progress<'_>,
     ) -> Result<(), EnactError>;
 
-    /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap enough to call before every
-    /// observation.
+    /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap
+    /// enough to call before every observation.
     async fn maintain_servers(&self);
 
     /// Makes an [`Self::enact`] that waits for its proof roll back at once.
     fn give_up_proof(&self);
 
-    /// Rolls back to `before` (see [`EnactError::RollbackPending`]): adds and removes names in the current file, then
-    /// prepares, reloads and proves.
+    /// Rolls back to `before` (see [`EnactError::RollbackPending`]): adds and removes names in the
+    /// current file, then prepares, reloads and proves.
     async fn roll_back(
         &self,
         before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), Failure>;
 
-    /// Finishes the migrations that this node began. Call it once no node of the database runs a former release.
+    /// Finishes the migrations that this node began. Call it once no node of the database runs a
+    /// former release.
     ///
     /// # Errors
     /// `MIGRATIONS_FAILED`, `MIGRATIONS_NOT_OURS`.
@@ -327,8 +339,8 @@ pub trait Entities: Send + Sync {
     /// Where [`Self::scan`] reads entities on a node without a database; `None` where it asks Kong.
     fn declarative_source(&self) -> Option<String>;
 
-    /// The name of a service, route, consumer or consumer group (`kind`, in the singular); `None` when it has none. For
-    /// display only.
+    /// The name of a service, route, consumer or consumer group (`kind`, in the singular); `None`
+    /// when it has none. For display only.
     async fn name_of(
         &self,
         workspace: &str,
@@ -336,8 +348,9 @@ pub trait Entities: Send + Sync {
         id: &str,
     ) -> Result<Option<String>, Failure>;
 
-    /// Checks that a removal may go on after a scan that found `entities`. It may not while a declarative configuration
-    /// has them. Returns the data planes that may still run a configuration with the plugin.
+    /// Checks that a removal may go on after a scan that found `entities`. It may not while a
+    /// declarative configuration has them. Returns the data planes that may still run a
+    /// configuration with the plugin.
     ///
     /// # Errors
     /// `DECLARED_IN_FILE`, `DATA_PLANE_BEHIND`; both may be temporary, so retry.
@@ -356,7 +369,8 @@ pub trait Entities: Send + Sync {
     /// `ENTITY_REFUSED` when Kong rejects the entity for good; other errors may be temporary.
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure>;
 
-    /// Records what the data planes run, if this Kong is a control plane. Call it before writing entities.
+    /// Records what the data planes run, if this Kong is a control plane. Call it before writing
+    /// entities.
     async fn record_data_planes(&self) -> Result<(), Failure>;
 
     /// The data planes that do not run the present plugin entities yet.
@@ -366,7 +380,8 @@ pub trait Entities: Send + Sync {
 /// Compares all of Kong's plugin entities with the configurations that kctl manages.
 #[async_trait]
 pub trait Configurations: Entities {
-    /// All plugin entities with their bodies, and what is needed to compare them with configurations.
+    /// All plugin entities with their bodies, and what is needed to compare them with
+    /// configurations.
     ///
     /// # Errors
     /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Entities::scan`].
@@ -375,10 +390,12 @@ pub trait Configurations: Entities {
     /// The schema of a release that this node has run or tested.
     fn schema_of(&self, release: &Digest) -> Option<Schema>;
 
-    /// A number that changes when any plugin entity changes. Reads them page by page and keeps none.
+    /// A number that changes when any plugin entity changes. Reads them page by page and keeps
+    /// none.
     async fn configuration_digest(&self) -> Result<u64, Failure>;
 
-    /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the field.
+    /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the
+    /// field.
     async fn validate(&self, body: &serde_json::Value)
     -> Result<BTreeMap<String, String>, Failure>;
 
@@ -388,8 +405,9 @@ pub trait Configurations: Entities {
     /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure>;
 
-    /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
-    /// the file is loaded even if it stays the same. Returns the entries that Kong rejects, by id.
+    /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks
+    /// a part of the edit, so the file is loaded even if it stays the same. Returns the entries
+    /// that Kong rejects, by id.
     async fn declare(
         &self,
         edit: &Edit,
@@ -400,7 +418,8 @@ pub trait Configurations: Entities {
 /// Measures what Kong's clients get.
 #[async_trait]
 pub trait Traffic: Send + Sync {
-    /// Asks Kong for the figures that its logs lack. The next [`Self::sample_traffic`] has them, and the time that Kong took.
+    /// Asks Kong for the figures that its logs lack. The next [`Self::sample_traffic`] has them,
+    /// and the time that Kong took.
     async fn read_gauges(&self, pace: Pace);
 
     /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
@@ -412,7 +431,7 @@ pub trait Traffic: Send + Sync {
     /// Asks Kong about its database, for [`Self::database_outage`].
     async fn check_database(&self);
 
-    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node without a proxy, or before
-    /// its first posted configuration.
+    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node
+    /// without a proxy, or before its first posted configuration.
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>>;
 }

@@ -1,5 +1,5 @@
-//! Tells the control plane that an ephemeral node has ended, so that nothing waits for it. A goodbye that does not arrive only
-//! costs time: the node is then forgotten for its silence.
+//! Tells the control plane that an ephemeral node has ended, so that nothing waits for it. A
+//! goodbye that does not arrive only costs time: the node is then forgotten for its silence.
 
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ pub enum Ending {
     Crashed,
 }
 
-/// Whether the node ends with its agent. An agent that only restarts must not hide a Kong that still serves.
+/// Whether the node ends with its agent. An agent that only restarts must not hide a Kong that
+/// still serves.
 pub async fn is_due(gateway: &dyn Runtime) -> bool {
     let kong_exit = async {
         while gateway.observe().await.facts.state != KongState::Down {
@@ -52,7 +53,8 @@ async fn is_shutting_down() -> bool {
     matches!(outcome, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
 }
 
-/// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its tasks on at once.
+/// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its
+/// tasks on at once.
 pub async fn say(config: &Config, ending: Ending) {
     if certificates::has_to_join(config) {
         return;

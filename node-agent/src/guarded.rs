@@ -1,8 +1,8 @@
 //! File access for root, in directories where another user can replace files.
 //!
 //! Kong's package gives its configuration, its prefix and its Lua tree to Kong's user, while kctl
-//! runs as root. With a symbolic link, that user could make root read or overwrite any file. So root
-//! touches such files only through this module, or with that user's rights (I26).
+//! runs as root. With a symbolic link, that user could make root read or overwrite any file. So
+//! root touches such files only through this module, or with that user's rights (I26).
 //!
 //! | The path | How to touch it |
 //! |---|---|
@@ -10,8 +10,8 @@
 //! | is kctl's choice | [`read`] follows another user's link only to a file that this user may read |
 //! | is to be changed | A [`Place`] holds its directory open, and follows such a link only to where this user may write |
 //!
-//! All of them open regular files only: a pipe would block, and a device may act when it is opened. Modules that touch such files
-//! deny `clippy::disallowed_methods`, which lists the plain calls.
+//! All of them open regular files only: a pipe would block, and a device may act when it is opened.
+//! Modules that touch such files deny `clippy::disallowed_methods`, which lists the plain calls.
 
 mod place;
 #[cfg(test)]
@@ -66,8 +66,8 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     Place::to_change(path)?.remove()
 }
 
-/// The first directory on the way to `path`, or `path` itself, that other users can change. It need not exist yet. Always `None`
-/// unless this process is root.
+/// The first directory on the way to `path`, or `path` itself, that other users can change. It need
+/// not exist yet. Always `None` unless this process is root.
 pub fn find_exposure(path: &Path) -> Option<Exposure> {
     path.ancestors()
         .find_map(|directory| Place::inside(directory).ok())?

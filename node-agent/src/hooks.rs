@@ -1,5 +1,5 @@
-//! Runs the configured commands that take the node out of its load balancer before Kong is briefly unavailable, and
-//! bring it back afterwards.
+//! Runs the configured commands that take the node out of its load balancer before Kong is briefly
+//! unavailable, and bring it back afterwards.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -104,7 +104,8 @@ impl Hooks {
             Ok(Err(e)) => Err(failure(format!("{program}: {e}"))),
             Err(_) => {
                 if let Some(group) = group {
-                    // Kill its child processes too. It does not matter if the group has ended already.
+                    // Kill its child processes too. It does not matter if the group has ended
+                    // already.
                     let _best_effort =
                         rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
                 }

@@ -1,4 +1,5 @@
-//! The member that this agent talks to. The session finds it; other tasks call it beside the session's stream.
+//! The member that this agent talks to. The session finds it; other tasks call it beside the
+//! session's stream.
 
 use std::time::Duration;
 

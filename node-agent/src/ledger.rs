@@ -2,11 +2,11 @@
 //! was proven to run, and past attempts.
 //!
 //! The stored spec is also a *fence*: the agent never goes back to an older one, not even after a
-//! restart (I8). A spec's *generation* grows with every change. Its *epoch* distinguishes a restored
-//! cluster from the original.
+//! restart (I8). A spec's *generation* grows with every change. Its *epoch* distinguishes a
+//! restored cluster from the original.
 //!
-//! One file, replaced atomically: temporary file, fsync, rename, fsync of the directory. A failed sync ends the
-//! process, because the content of the disk is unknown after it.
+//! One file, replaced atomically: temporary file, fsync, rename, fsync of the directory. A failed
+//! sync ends the process, because the content of the disk is unknown after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -63,9 +63,9 @@ pub struct LedgerState {
     /// Plugins whose files were restored after others changed them, without a reload of Kong since.
     #[serde(default)]
     pub tainted: BTreeSet<PluginName>,
-    /// Plugins that the agent leaves unchanged after the node has moved to a cluster of another epoch.
-    /// The value is the release that this cluster had enabled then, if any. The cluster decided that
-    /// without this node, so the agent waits until it wants something else.
+    /// Plugins that the agent leaves unchanged after the node has moved to a cluster of another
+    /// epoch. The value is the release that this cluster had enabled then, if any. The cluster
+    /// decided that without this node, so the agent waits until it wants something else.
     #[serde(default)]
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Whether the node is in its load balancer.
@@ -73,8 +73,8 @@ pub struct LedgerState {
     pub traffic: DrainState,
     #[serde(default)]
     pub next_start: NextStart,
-    /// A container started without a spec. The plugins that its first spec enables become kctl's even if the user has listed
-    /// them too, as they would have at the start.
+    /// A container started without a spec. The plugins that its first spec enables become kctl's
+    /// even if the user has listed them too, as they would have at the start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_over: bool,
     /// The plugins of the fallback, if the container's Kong was started with it.
@@ -93,7 +93,8 @@ impl LedgerState {
         }
     }
 
-    /// Becomes a new installation that follows no cluster yet. It still knows which plugins on the node are kctl's.
+    /// Becomes a new installation that follows no cluster yet. It still knows which plugins on the
+    /// node are kctl's.
     pub fn start_over(&mut self, nonce: String) {
         let former = std::mem::replace(
             self,
@@ -105,8 +106,8 @@ impl LedgerState {
         self.inherit(former);
     }
 
-    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory. A plugin that is new to the
-    /// cluster stays loaded during its adoption or install.
+    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory. A
+    /// plugin that is new to the cluster stays loaded during its adoption or install.
     pub fn take_over(&mut self, former: Self) {
         self.inherit(former);
         self.held.clear();
@@ -132,8 +133,8 @@ impl LedgerState {
     /// Whether the agent should switch to `spec`; false if it follows the same one already.
     ///
     /// # Errors
-    /// `STALE_SPEC` for an older spec, `SPEC_CONFLICT` for the same generation with other content, `EPOCH_CHANGED` for
-    /// a cluster that this node is not approved to move to.
+    /// `STALE_SPEC` for an older spec, `SPEC_CONFLICT` for the same generation with other content,
+    /// `EPOCH_CHANGED` for a cluster that this node is not approved to move to.
     pub fn admits(&self, spec: &NodeSpec) -> Result<bool, Fault> {
         let Some(current) = &self.spec else {
             return Ok(true);
@@ -254,10 +255,11 @@ impl Ledger {
         Ok(Self::read(dir)?.check_node(dir, node)?.start(node))
     }
 
-    /// Like [`Self::open`], but records nothing yet. A start that fails early must not count: the number of starts reveals a state
-    /// directory that was restored from an old copy.
+    /// Like [`Self::open`], but records nothing yet. A start that fails early must not count: the
+    /// number of starts reveals a state directory that was restored from an old copy.
     ///
-    /// An ephemeral node that finds the state of another node, as in an image, becomes a new installation.
+    /// An ephemeral node that finds the state of another node, as in an image, becomes a new
+    /// installation.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -370,7 +372,8 @@ impl Ledger {
         &self.record
     }
 
-    /// A number that no link directory ever had. Numbers are reserved on the disk in blocks of `LINK_DIR_NUMBERS_PER_WRITE`.
+    /// A number that no link directory ever had. Numbers are reserved on the disk in blocks of
+    /// `LINK_DIR_NUMBERS_PER_WRITE`.
     pub fn reserve_link_dir_number(&mut self) -> u64 {
         if self.last_link_dir_number >= self.record.reserved_link_dirs {
             self.update("ledger.generation", |record| {

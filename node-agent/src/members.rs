@@ -1,7 +1,8 @@
-//! The members where the agent looks for a leader: the configured ones, and those that the control plane named since.
+//! The members where the agent looks for a leader: the configured ones, and those that the control
+//! plane named since.
 //!
-//! The learned members are stored on the disk, because all configured members may have been replaced before the agent's
-//! next start.
+//! The learned members are stored on the disk, because all configured members may have been
+//! replaced before the agent's next start.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,8 @@
 //! Tracks *arranged* releases: those that the agent put into kong.conf while Kong was down.
 //!
-//! Such a release replaces the proven one in the ledger at once: the former release may be why Kong is down, so nothing
-//! may return to it untested. It is reported as loaded only after Kong has started and the proof holds.
+//! Such a release replaces the proven one in the ledger at once: the former release may be why Kong
+//! is down, so nothing may return to it untested. It is reported as loaded only after Kong has
+//! started and the proof holds.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};

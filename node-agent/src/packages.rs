@@ -13,10 +13,10 @@
 //! <lua_dir>/staging, <lua_dir>/trash           temporary: files being placed or deleted
 //! ```
 //!
-//! Directories have mode 0755 and files 0644 whatever the umask is, because Kong's workers run as another user. A
-//! directory gets its final name only when it is complete and synced. Kong loads the files of every method through
-//! links in a link directory, so one edit of `lua_package_path` covers all of them, and they come before any other copy on
-//! the path.
+//! Directories have mode 0755 and files 0644 whatever the umask is, because Kong's workers run as
+//! another user. A directory gets its final name only when it is complete and synced. Kong loads
+//! the files of every method through links in a link directory, so one edit of `lua_package_path`
+//! covers all of them, and they come before any other copy on the path.
 
 mod discovered;
 mod disk;
@@ -64,7 +64,8 @@ pub struct Packages {
     /// The agent's `lua_dir`.
     root: PathBuf,
     luarocks: Luarocks,
-    /// Notices about plugins whose files could not all be deleted. They stay until the plugin is placed again.
+    /// Notices about plugins whose files could not all be deleted. They stay until the plugin is
+    /// placed again.
     notices: Arc<Mutex<BTreeMap<PluginName, Failure>>>,
     integrity_cache: Arc<Mutex<integrity::IntegrityCache>>,
     discovery_cache: Arc<Mutex<discovered::DiscoveryCache>>,

@@ -1,4 +1,5 @@
-//! Runs a command in a process group of its own, so that an abandoned command leaves no process behind.
+//! Runs a command in a process group of its own, so that an abandoned command leaves no process
+//! behind.
 
 use std::io;
 use std::process::Stdio;
@@ -10,7 +11,8 @@ use tokio::process::{Child, Command};
 pub(crate) const DEFAULT_PATH: &str =
     "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Against one process of normal priority, a process that is this much nicer gets a quarter of a core.
+/// Against one process of normal priority, a process that is this much nicer gets a quarter of a
+/// core.
 const NICENESS: i32 = 5;
 
 /// Kills the whole group when it is dropped.

@@ -1,7 +1,7 @@
 //! Decides what the agent does next: a pure function of the spec and the observed node.
 //!
-//! Level-triggered: it depends only on the present state, not on how the node got there. The shell executes the first
-//! action, observes, and calls this again.
+//! Level-triggered: it depends only on the present state, not on how the node got there. The shell
+//! executes the first action, observes, and calls this again.
 //!
 //! It first decides for each plugin alone (`round.rs`), and then combines the decisions:
 //!
@@ -11,8 +11,8 @@
 //!   that lacks one of them. So are *companions*: plugins whose shared module changes.
 //! - A *rescue*, the rollback of a change that does harm, comes first and shares no reload.
 //!
-//! A plugin is *listed* if Kong's `plugins` setting names it. The *proven* list is the last one that
-//! Kong was seen to run. *Drift* is a change by others. The agent restores a changed kong.conf
+//! A plugin is *listed* if Kong's `plugins` setting names it. The *proven* list is the last one
+//! that Kong was seen to run. *Drift* is a change by others. The agent restores a changed kong.conf
 //! without a reload if Kong still runs the right plugins. Changed files need a reload, because Kong
 //! may have loaded them.
 #![deny(clippy::disallowed_methods)]
@@ -44,7 +44,8 @@ use round::{NextStep, PluginRound};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeObservation {
     pub kong: KongObservation,
-    /// Releases on the node, each with the method that placed it. Their files were synced and then hashed again.
+    /// Releases on the node, each with the method that placed it. Their files were synced and then
+    /// hashed again.
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
     pub conflicts: Conflicts,
     /// The last proven configuration. The agent restores it when a new one fails.
@@ -58,14 +59,15 @@ pub struct NodeObservation {
     /// Plugins that this agent has ever listed. It leaves all other names in the directive alone.
     pub managed: BTreeSet<PluginName>,
     pub takeovers: Takeovers,
-    /// Whether there are link directories that neither kong.conf, nor the prepared configuration, nor a proof
-    /// names.
+    /// Whether there are link directories that neither kong.conf, nor the prepared configuration,
+    /// nor a proof names.
     pub has_idle_link_dirs: bool,
     /// What the agent did not remove because it was not its own, and a start from the fallback.
     pub notices: Vec<Failure>,
     /// Placements whose files no longer match the release.
     pub damaged: BTreeMap<PluginName, BTreeSet<Placement>>,
-    /// Plugins whose files were changed by others and then restored. Kong may have loaded the changed files meanwhile.
+    /// Plugins whose files were changed by others and then restored. Kong may have loaded the
+    /// changed files meanwhile.
     pub tainted: BTreeSet<PluginName>,
     pub last_reload: Option<Timestamp>,
     /// Plugins that are listed or loaded, but that others installed.
@@ -103,7 +105,8 @@ pub enum DrainState {
 pub struct AgentPolicy {
     /// Minimum milliseconds between two reloads. Restoring the former configuration does not wait.
     pub reload_interval_ms: u64,
-    /// Whether to repair changes that others made to kctl's files and directives, or only report them.
+    /// Whether to repair changes that others made to kctl's files and directives, or only report
+    /// them.
     pub heal: bool,
     /// Whether hooks are configured that take the node out of its load balancer and bring it back.
     pub drains: bool,
@@ -211,7 +214,8 @@ fn plan_actions(
         awaiting_reload.retain(is_rescue);
     }
 
-    // Where the policy asks for it, drain the node before the reload. A rescue goes on if that fails.
+    // Where the policy asks for it, drain the node before the reload. A rescue goes on if that
+    // fails.
     let must_drain = observed.policy.drains
         && observed.drain_state != DrainState::Out
         && !(has_rescue && observed.hook_failure.is_some());
@@ -225,7 +229,8 @@ fn plan_actions(
         None => {}
     }
 
-    // Delete unused link directories only when nothing else is due and no old worker may still load from them.
+    // Delete unused link directories only when nothing else is due and no old worker may still load
+    // from them.
     if actions.is_empty() && observed.has_idle_link_dirs && observed.kong.facts.old_workers == 0 {
         actions.push(Action::DeleteIdleLinkDirs);
     }
@@ -348,7 +353,8 @@ fn plan_reload(
         }
     }
 
-    // A plugin might load only beside the others of its preflight. Test again if one of them is missing.
+    // A plugin might load only beside the others of its preflight. Test again if one of them is
+    // missing.
     let preflight = batch
         .iter()
         .filter_map(|round| {
@@ -369,9 +375,9 @@ fn plan_reload(
 
 /// Chooses the plugins of the next reload, including their companions.
 ///
-/// Usually these are all that wait for one. Plugins that failed together go one by one. Plugins that
-/// are in use but not listed always go together, even those that should wait longer, because Kong
-/// rejects any list that lacks one of them.
+/// Usually these are all that wait for one. Plugins that failed together go one by one. Plugins
+/// that are in use but not listed always go together, even those that should wait longer, because
+/// Kong rejects any list that lacks one of them.
 fn choose_reload_batch<'a>(
     awaiting_reload: &[&'a PluginRound<'a>],
     rounds: &'a [PluginRound<'a>],
@@ -422,8 +428,8 @@ pub fn preflight_level(spec: &PluginSpec) -> Preflight {
     }
 }
 
-/// Proven plugins that the next reload would drop, because others removed them, or the settings that they need,
-/// from kong.conf.
+/// Proven plugins that the next reload would drop, because others removed them, or the settings
+/// that they need, from kong.conf.
 pub fn dropped_from_conf(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
     observed
         .proven
@@ -454,7 +460,8 @@ fn is_missing_in_conf(
     !(has_link_dir && has_name && has_nginx_settings && has_server)
 }
 
-/// Whether the plugin is neither listed nor about to be loaded through something that the agent did.
+/// Whether the plugin is neither listed nor about to be loaded through something that the agent
+/// did.
 pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
     check_plugin(plugin, spec, observed, |round| {
         round.is_foreign() || round.is_gone()
@@ -466,7 +473,8 @@ pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObserva
     check_plugin(plugin, spec, observed, |round| round.is_foreign())
 }
 
-/// Whether the agent does not change the plugin, because its spec is older than the move of this node to this cluster.
+/// Whether the agent does not change the plugin, because its spec is older than the move of this
+/// node to this cluster.
 pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
     check_plugin(plugin, spec, observed, |round| round.is_held())
 }

@@ -1,8 +1,8 @@
 //! Moves an agent that runs as root out of a Lua directory that other users can change. Root must
 //! not write where they could redirect it with a link (I26).
 //!
-//! The agent copies the releases once into a directory of its own, and never writes to the former one. Kong goes on loading
-//! from there until the next change.
+//! The agent copies the releases once into a directory of its own, and never writes to the former
+//! one. Kong goes on loading from there until the next change.
 
 use std::fs;
 use std::io;
@@ -49,7 +49,8 @@ fn is_copy_of(directory: &Path, former: &Path) -> bool {
         .is_ok_and(|path| path == former.as_os_str().as_encoded_bytes())
 }
 
-/// Copies the releases of the former Lua directory, unless that is done. The agent checks their digests as usual.
+/// Copies the releases of the former Lua directory, unless that is done. The agent checks their
+/// digests as usual.
 ///
 /// # Errors
 /// Those of the file system.

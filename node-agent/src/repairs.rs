@@ -1,8 +1,8 @@
 //! Limits the reloads with which the agent repairs a node by itself (I21).
 //!
 //! A *repair* reloads Kong with the plugins that it was proven to run before. Every reload can cost
-//! requests, so after three of them the agent stops and leaves the cause to a person. A new grant or
-//! five minutes without a fault reset the count.
+//! requests, so after three of them the agent stops and leaves the cause to a person. A new grant
+//! or five minutes without a fault reset the count.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::codes::Code;
@@ -40,8 +40,8 @@ impl Repairs {
         self.reloads_before_repair = is_repair.then_some(observed.kong.facts.reloads);
     }
 
-    /// Notes an observation. `proof_failure` says why its proof does not hold. Returns the reason if the node needs a repair, but may
-    /// not be reloaded for it any more.
+    /// Notes an observation. `proof_failure` says why its proof does not hold. Returns the reason
+    /// if the node needs a repair, but may not be reloaded for it any more.
     pub fn observe(
         &mut self,
         spec: Option<&NodeSpec>,
@@ -168,7 +168,8 @@ mod tests {
                     .observe(Some(&self.spec), &self.observed, proof_failure, self.now);
         }
 
-        /// Loses its proof `times` times, `pause_ms` apart. Each repair takes `reloads`. Returns all reloads so far.
+        /// Loses its proof `times` times, `pause_ms` apart. Each repair takes `reloads`. Returns
+        /// all reloads so far.
         fn fail_repeatedly(&mut self, times: usize, pause_ms: u64, reloads: u64) -> u64 {
             for _ in 0..times {
                 self.now = self.now.plus_ms(pause_ms);

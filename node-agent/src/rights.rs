@@ -49,8 +49,8 @@ impl Rights {
         Self::new(geteuid().as_raw(), getegid().as_raw())
     }
 
-    /// The rights of the user who started a process. `None` if it has ended, or if it runs a set-user-ID or set-group-ID
-    /// program: any user can start `sudo` under any title.
+    /// The rights of the user who started a process. `None` if it has ended, or if it runs a
+    /// set-user-ID or set-group-ID program: any user can start `sudo` under any title.
     pub fn of_process(pid: i32) -> Option<Self> {
         let status = Process::new(pid).ok()?.status().ok()?;
         let program = fs::metadata(format!("/proc/{pid}/exe"));
@@ -100,7 +100,8 @@ impl Rights {
         if !self.drops_root() {
             return work();
         }
-        // Linux keeps rights for each thread. The real user stays root, so the other user cannot signal the thread.
+        // Linux keeps rights for each thread. The real user stays root, so the other user cannot
+        // signal the thread.
         let switch_and_work = || {
             thread::set_thread_groups(&self.group_ids())?;
             thread::set_thread_res_gid(None, Gid::from_raw(self.group), None)?;
@@ -138,7 +139,8 @@ impl Rights {
                 .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     }
 
-    /// A command with these rights and without variables. It runs in `directory`, or in `/` if the user may not enter that.
+    /// A command with these rights and without variables. It runs in `directory`, or in `/` if the
+    /// user may not enter that.
     #[expect(
         unsafe_code,
         reason = "the standard library sets neither groups nor capabilities"
@@ -201,8 +203,8 @@ fn restrict_capabilities(capabilities: u64) -> io::Result<CapabilitySet> {
     Ok(kept)
 }
 
-/// Gives up the controlling terminal. A program that shares root's terminal could type commands into
-/// root's shell.
+/// Gives up the controlling terminal. A program that shares root's terminal could type commands
+/// into root's shell.
 #[expect(unsafe_code, reason = "rustix has no call for this")]
 fn leave_terminal() {
     if let Ok(terminal) = rustix::fs::open(

@@ -2,8 +2,8 @@
 //!
 //! A plugin in Go is a separate process, which Kong's workers call over a Unix socket. Each reload
 //! gets a server that no older worker uses (I23). A small supervisor, the *keeper*, runs it. Kong
-//! runs the keeper as the server's *query command* before it forks workers, which starts the server.
-//! Each server has a directory, its *home*:
+//! runs the keeper as the server's *query command* before it forks workers, which starts the
+//! server. Each server has a directory, its *home*:
 //!
 //! ```text
 //! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
@@ -13,8 +13,8 @@
 //!                    s/                belongs to that user: NAME.socket, output.log, exits.json
 //! ```
 //!
-//! This home is all that a server needs, so it runs without an agent, and without the kctl that set it up. Root reads
-//! only `server.json` as instructions, and follows no link in `s/`.
+//! This home is all that a server needs, so it runs without an agent, and without the kctl that set
+//! it up. Root reads only `server.json` as instructions, and follows no link in `s/`.
 
 mod clients;
 mod control;
@@ -51,13 +51,14 @@ const RECORD_FILE: &str = "server.json";
 const VARIABLES_FILE: &str = "variables.json";
 /// Hexadecimal digits of the digest that name the first home of a release.
 const ID_DIGITS: usize = 12;
-/// The names of further homes have this many digits of the digest, and then four random ones. So the
-/// socket's path does not grow.
+/// The names of further homes have this many digits of the digest, and then four random ones. So
+/// the socket's path does not grow.
 const SUCCESSOR_DIGEST_DIGITS: usize = 8;
 /// The kernel's limit for the path of a Unix socket.
 const MAX_SOCKET_PATH_BYTES: usize = 107;
-/// Kong 3.1 to 3.4 use only servers that have a start command. Kong runs this one again when it ends.
-/// It closes its output, because an old worker that reads from it would stay for another ten seconds.
+/// Kong 3.1 to 3.4 use only servers that have a start command. Kong runs this one again when it
+/// ends. It closes its output, because an old worker that reads from it would stay for another ten
+/// seconds.
 const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
 
 pub type Variables = BTreeMap<String, String>;
@@ -140,7 +141,8 @@ impl Server {
         }
     }
 
-    /// The server of the same release in `home`, if that is one of its homes. Others may have deleted it.
+    /// The server of the same release in `home`, if that is one of its homes. Others may have
+    /// deleted it.
     pub fn sibling_at(&self, home: &Path) -> Option<Self> {
         let sibling = Self {
             id: home.file_name()?.to_str()?.to_owned(),
@@ -236,8 +238,8 @@ impl Server {
         let recorded_user = serde_json::from_reader::<_, Record>(io::BufReader::new(&file))
             .ok()?
             .user?;
-        // Root trusts the record only if root wrote it. Otherwise its author could name any user, so
-        // the server runs as that author.
+        // Root trusts the record only if root wrote it. Otherwise its author could name any user,
+        // so the server runs as that author.
         let author = file.metadata().ok()?;
         if Rights::new(author.uid(), author.gid()).drops_root() {
             return Some(Rights::of_owner((author.uid(), author.gid())).into());
@@ -253,7 +255,8 @@ impl Server {
         read_json::<Record>(&self.home().join(RECORD_FILE))?.prefix
     }
 
-    /// Tells other processes that a successor is being set up, until the file is dropped. Other users cannot open that file.
+    /// Tells other processes that a successor is being set up, until the file is dropped. Other
+    /// users cannot open that file.
     pub fn lock_for_renewal(&self) -> Option<File> {
         guarded::open(&self.home().join(VARIABLES_FILE))
             .ok()
@@ -279,8 +282,8 @@ impl Server {
         }
     }
 
-    /// Whether Kong reaches this server with the settings `found`. A start command that an older Kong
-    /// needed does no harm.
+    /// Whether Kong reaches this server with the settings `found`. A start command that an older
+    /// Kong needed does no harm.
     pub fn matches_settings(&self, found: &ServerSettings, kong: KongVersion) -> bool {
         let needed = self.settings(kong);
         if *found == needed {
@@ -298,7 +301,8 @@ impl Server {
         format!("cat {}", shell_quote(&self.files().join(DUMP_FILE)))
     }
 
-    /// Makes the home, or brings it up to date, durably. A running server gets other variables at its next start.
+    /// Makes the home, or brings it up to date, durably. A running server gets other variables at
+    /// its next start.
     ///
     /// # Errors
     /// `ARCHITECTURE_MISSING`, `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.

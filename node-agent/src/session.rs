@@ -88,8 +88,9 @@ impl Identity {
         }
     }
 
-    /// What an ephemeral node adds to `Hello`; `None` for a permanent node. It names the plugins whose
-    /// files the node has, and those of `spec`, which it goes on fetching until a new spec comes.
+    /// What an ephemeral node adds to `Hello`; `None` for a permanent node. It names the plugins
+    /// whose files the node has, and those of `spec`, which it goes on fetching until a new spec
+    /// comes.
     pub fn ephemeral(&self, packages: &Packages, spec: Option<&NodeSpec>) -> Option<pb::Ephemeral> {
         let staged = spec
             .iter()
@@ -235,8 +236,9 @@ impl Session {
         })
     }
 
-    /// Opens a stream to `url`, and serves it until it ends. `unreachable_leader` names a leader that the agent
-    /// could not reach: a follower then forwards the stream to it instead of redirecting.
+    /// Opens a stream to `url`, and serves it until it ends. `unreachable_leader` names a leader
+    /// that the agent could not reach: a follower then forwards the stream to it instead of
+    /// redirecting.
     async fn connect(
         &self,
         url: &str,

@@ -1,8 +1,8 @@
 //! Composes the status that the agent reports to the leader.
 //!
 //! The status has *conditions*, which are problems of the whole node, and an entry for each plugin
-//! of the spec (`plugin.rs`). The leader's barriers rely on it, so it states only what the agent has
-//! observed or proven, never what it intends.
+//! of the spec (`plugin.rs`). The leader's barriers rely on it, so it states only what the agent
+//! has observed or proven, never what it intends.
 
 mod conditions;
 mod plugin;
@@ -96,8 +96,8 @@ fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: boo
     conditions
 }
 
-/// Nginx settings that plugins need, and that neither kctl may set nor the node's owner has set. The preflight finds
-/// out whether Kong loads the plugins without them.
+/// Nginx settings that plugins need, and that neither kctl may set nor the node's owner has set.
+/// The preflight finds out whether Kong loads the plugins without them.
 fn find_missing_nginx_settings(
     spec: &NodeSpec,
     observed: &NodeObservation,

@@ -1,7 +1,7 @@
 //! Remembers the plugins that others had listed before an operation took them over.
 //!
-//! The rollback of a first install drops the plugin from `plugins`. That of a takeover must not: it gives the plugin back, and
-//! Kong runs the owner's copy again.
+//! The rollback of a first install drops the plugin from `plugins`. That of a takeover must not: it
+//! gives the plugin back, and Kong runs the owner's copy again.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -20,8 +20,8 @@ impl Takeovers {
         self.0.is_empty()
     }
 
-    /// Notes that the agent is about to change the plugin for `spec`. `is_takeover` is true if others
-    /// have listed the plugin, and the agent did not manage it until now.
+    /// Notes that the agent is about to change the plugin for `spec`. `is_takeover` is true if
+    /// others have listed the plugin, and the agent did not manage it until now.
     pub fn record_change(&mut self, plugin: &PluginName, spec: &PluginSpec, is_takeover: bool) {
         if is_takeover && spec.enabled.is_some() && !spec.operation.is_empty() {
             self.0.insert(plugin.clone(), spec.operation.clone());

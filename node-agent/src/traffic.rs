@@ -1,10 +1,10 @@
 //! Measures how the node's Kong treats its clients, so that the leader can tell whether a release
 //! does harm. The agent only counts; the leader judges.
 //!
-//! [`Monitor`] takes *samples* of Kong's logs and reads its gauges. It runs beside the agent's loop,
-//! so it also reports while the agent waits for a Kong that a release has made slow. On each *turn*,
-//! the loop tells it which releases Kong runs. A newly proven release gets a *watch*: its requests
-//! and errors are counted separately, and its *probes* (test requests) are sent.
+//! [`Monitor`] takes *samples* of Kong's logs and reads its gauges. It runs beside the agent's
+//! loop, so it also reports while the agent waits for a Kong that a release has made slow. On each
+//! *turn*, the loop tells it which releases Kong runs. A newly proven release gets a *watch*: its
+//! requests and errors are counted separately, and its *probes* (test requests) are sent.
 //!
 //! This file does the I/O. The submodules are pure.
 
@@ -30,7 +30,8 @@ use crate::gateway::{Pace, Traffic, TrafficSample};
 use crate::reconcile::NodeObservation;
 use recorder::Recorder;
 
-/// How long Kong may take to count the probes that it has answered. It never counts those of a route without a log.
+/// How long Kong may take to count the probes that it has answered. It never counts those of a
+/// route without a log.
 const PROBE_COUNT_LIMIT: Duration = Duration::from_secs(2);
 /// How many readings of the gauges are taken in quick succession at the start.
 const FIRST_READINGS: usize = 3;
@@ -84,7 +85,8 @@ impl Monitor {
     }
 
     async fn keep_reading_gauges(&self, gateway: &dyn Traffic) {
-        // A change may follow the start at once, and Kong's logs have no latency to compare it with.
+        // A change may follow the start at once, and Kong's logs have no latency to compare it
+        // with.
         for _ in 0..FIRST_READINGS {
             gateway.read_gauges(self.pace()).await;
             sleep(gauge_interval(Pace::Changed)).await;
@@ -104,8 +106,9 @@ impl Monitor {
         let _elapsed = timeout(interval, self.change_began.notified()).await;
     }
 
-    /// Takes the observation of a turn, starts the watches that are due, and sends their probes. Call
-    /// it before the status is published, so that a new proof is reported together with its watch.
+    /// Takes the observation of a turn, starts the watches that are due, and sends their probes.
+    /// Call it before the status is published, so that a new proof is reported together with its
+    /// watch.
     pub async fn on_turn(
         &self,
         gateway: &dyn Traffic,
@@ -150,7 +153,8 @@ impl Monitor {
         self.change_began.notify_waiters();
     }
 
-    /// Adds the report. It also tells of an outage of the database, which may begin and end while the agent's loop is busy.
+    /// Adds the report. It also tells of an outage of the database, which may begin and end while
+    /// the agent's loop is busy.
     pub fn add_to(&self, status: &mut NodeStatus) {
         let recorder = self.recorder.lock();
         status.traffic = recorder.report().cloned();
@@ -176,8 +180,9 @@ impl Monitor {
         recorder.update_report(now)
     }
 
-    /// Takes a sample, and checks Kong's database if the sample has errors. Plugins throw errors as soon
-    /// as the database is gone, and one error fails a change. So an outage must be known first.
+    /// Takes a sample, and checks Kong's database if the sample has errors. Plugins throw errors as
+    /// soon as the database is gone, and one error fails a change. So an outage must be known
+    /// first.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
         let sample = gateway.sample_traffic()?;
         let is_watched = self.pace() >= Pace::Compared;

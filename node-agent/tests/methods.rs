@@ -1,8 +1,8 @@
-//! Tests that each install method (`store`, `luarocks`, `path`) places and removes a release's files.
-//! The tests use the LuaRocks of this machine, and no Kong.
+//! Tests that each install method (`store`, `luarocks`, `path`) places and removes a release's
+//! files. The tests use the LuaRocks of this machine, and no Kong.
 //!
-//! *Staging* puts a release into the agent's own directory. *Deploying* installs it from there into a
-//! shared LuaRocks tree. *Linking* makes a directory of links for Kong's Lua path.
+//! *Staging* puts a release into the agent's own directory. *Deploying* installs it from there into
+//! a shared LuaRocks tree. *Linking* makes a directory of links for Kong's Lua path.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -207,8 +207,8 @@ impl Node {
     }
 }
 
-/// Checks that another user, as Kong's workers are, can read `dir` and the directories above it up to `top`, whatever
-/// the agent's umask is.
+/// Checks that another user, as Kong's workers are, can read `dir` and the directories above it up
+/// to `top`, whatever the agent's umask is.
 fn assert_readable(top: &Path, dir: &Path) {
     let top = fs::canonicalize(top).unwrap();
     for step in dir.ancestors().take_while(|d| d.starts_with(&top)) {
@@ -307,7 +307,8 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
         assert!(listed.contains("\t1.1.0-1\t"), "{listed}");
         assert!(!listed.contains("\t1.0.0-1\t"), "{listed}");
 
-        // Back to the former release. Removing the other one does not touch the files of the installed one.
+        // Back to the former release. Removing the other one does not touch the files of the
+        // installed one.
         node.deploy(&[(&old, &method)]).await.unwrap();
         assert!(
             fs::read_to_string(plugin_dir.join("handler.lua"))
@@ -547,7 +548,8 @@ enum Change {
     Remove,
 }
 
-/// LuaRocks dies before each of its changes to the disk in turn. A retry must then end as if nothing had happened.
+/// LuaRocks dies before each of its changes to the disk in turn. A retry must then end as if
+/// nothing had happened.
 async fn crash_before_each_change(change: Change) {
     let fixture = CrashingLuarocks::new();
     let old = package("hello", "1.0.0");

@@ -1,7 +1,7 @@
 //! Tests the agent's `reconcile` function against a model of a node, without Kong or files.
 //!
-//! A random history mixes changes of the spec, events from outside, and actions that succeed or fail.
-//! Two properties must hold:
+//! A random history mixes changes of the spec, events from outside, and actions that succeed or
+//! fail. Two properties must hold:
 //!
 //! - Safety: no action is ever dangerous, whatever has happened to the node.
 //! - Convergence: once nothing is in the way any more, the node matches its spec.
@@ -131,8 +131,8 @@ impl Node {
             ..PluginSpec::default()
         };
         match self.rng.random_range(0..4) {
-            // The spec asks for a preflight (0), to enable the release (1), only for its files (2), or
-            // for a removal.
+            // The spec asks for a preflight (0), to enable the release (1), only for its files (2),
+            // or for a removal.
             0 => {
                 spec.preflight = Some(wanted.clone());
                 spec.boot = self.rng.random_bool(0.5);
@@ -577,7 +577,8 @@ impl Node {
         self.observed.rollback_due = false;
     }
 
-    /// Removes all obstacles. Soon there must be nothing left to do, and the node must match its spec.
+    /// Removes all obstacles. Soon there must be nothing left to do, and the node must match its
+    /// spec.
     fn settle(&mut self) {
         self.observed.kong.facts.state = KongState::Running;
         self.observed.kong.facts.old_workers = 0;
@@ -683,7 +684,8 @@ fn actions_are_always_safe_and_every_node_matches_its_spec_in_the_end() {
     }
 }
 
-/// Kong rejects a list that lacks a plugin in use. So if two are missing, neither can be added alone.
+/// Kong rejects a list that lacks a plugin in use. So if two are missing, neither can be added
+/// alone.
 #[test]
 fn missing_plugins_in_use_are_always_listed_together() {
     let mut node = Node::new(0);

@@ -1,4 +1,5 @@
-//! A cluster on one machine: members, Kong nodes and agents as separate processes, with all files in one directory.
+//! A cluster on one machine: members, Kong nodes and agents as separate processes, with all files
+//! in one directory.
 //!
 //! ```text
 //! plan (directories, ports, configuration files) ──▶ supervise (start, restart, dev.json) ──▶ health

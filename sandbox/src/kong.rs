@@ -1,10 +1,12 @@
-//! A stand-in for Kong Gateway: its command line, its process tree, its Admin API, its Lua plugins. It simulates Kong
-//! 3.9.1, or an older version if the executable has its name (`kong-2.8.5`), as far as an agent can tell them apart.
+//! A stand-in for Kong Gateway: its command line, its process tree, its Admin API, its Lua plugins.
+//! It simulates Kong 3.9.1, or an older version if the executable has its name (`kong-2.8.5`), as
+//! far as an agent can tell them apart.
 //!
-//! With it, everything that drives a Kong node can be tested where no Kong is installed. It reproduces what an agent
-//! sees: exit codes and texts, the prefix, the error log, old and new workers, the refusal of a bad reload, readiness,
-//! and propagation between the nodes of a group. It handles traffic as far as plugins need it. It has no HTTP/2, no
-//! streams, and no tables for the migrations of plugins. Its plugin servers speak a protocol of its own.
+//! With it, everything that drives a Kong node can be tested where no Kong is installed. It
+//! reproduces what an agent sees: exit codes and texts, the prefix, the error log, old and new
+//! workers, the refusal of a bad reload, readiness, and propagation between the nodes of a group.
+//! It handles traffic as far as plugins need it. It has no HTTP/2, no streams, and no tables for
+//! the migrations of plugins. Its plugin servers speak a protocol of its own.
 //!
 //! ```text
 //! cli ──► conf ──► prefix ──► nginx (master) ──fork──► nginx::worker ──► node ──► api, proxy

@@ -1,5 +1,5 @@
-//! The records of the audit log, chained by hashes: each record carries the hash of the one before. Changing, removing
-//! or inserting a record would change every later hash.
+//! The records of the audit log, chained by hashes: each record carries the hash of the one before.
+//! Changing, removing or inserting a record would change every later hash.
 
 use std::borrow::Cow;
 use std::sync::Arc;

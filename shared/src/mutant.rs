@@ -1,7 +1,8 @@
-//! Bugs that tests plant to prove that the simulations catch them. Each is one line in the code where such a bug could
-//! occur.
+//! Bugs that tests plant to prove that the simulations catch them. Each is one line in the code
+//! where such a bug could occur.
 //!
-//! Only builds with debug assertions have them; in a release build [`Mutant::is_planted`] is a constant `false`.
+//! Only builds with debug assertions have them; in a release build [`Mutant::is_planted`] is a
+//! constant `false`.
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)+) => {
@@ -52,7 +53,8 @@ mutants! {
     LeaverWaitedFor,
     /// An agent with a restored old state is accepted.
     OldStateAccepted,
-    /// A new revision also overwrites other tools' changes to configurations that it does not change.
+    /// A new revision also overwrites other tools' changes to configurations that it does not
+    /// change.
     DriftOverwritten,
     /// A node writes configurations although another one has the task.
     ConfigTaskUnconfirmed,
@@ -100,7 +102,8 @@ mod planted {
 
     use super::Mutant;
 
-    /// Whether any thread ever planted a bug. Simulations ask millions of times, mostly without one.
+    /// Whether any thread ever planted a bug. Simulations ask millions of times, mostly without
+    /// one.
     static ANY_PLANTED: AtomicBool = AtomicBool::new(false);
 
     thread_local! {
@@ -108,7 +111,8 @@ mod planted {
     }
 
     impl Mutant {
-        /// Whether this bug is planted: on this thread, or in the whole process because `KCTL_MUTANT` names it.
+        /// Whether this bug is planted: on this thread, or in the whole process because
+        /// `KCTL_MUTANT` names it.
         #[inline]
         pub fn is_planted(self) -> bool {
             static PROCESS_MUTANT: OnceLock<Option<Mutant>> = OnceLock::new();

@@ -1,8 +1,8 @@
 //! Lets a simulation replace the clock and the thread pool. On a simulated thread the simulation
 //! sets the time, and all work runs on that thread.
 //!
-//! The simulation belongs to the thread and is not an argument, because code everywhere reads the clock. Deadlines,
-//! pauses and ages use tokio's clock, which a simulation drives anyway.
+//! The simulation belongs to the thread and is not an argument, because code everywhere reads the
+//! clock. Deadlines, pauses and ages use tokio's clock, which a simulation drives anyway.
 
 use std::cell::Cell;
 
@@ -24,8 +24,8 @@ pub(crate) fn now() -> Option<Timestamp> {
     CLOCK.get().map(|clock| clock())
 }
 
-/// Runs blocking or long work on another thread. In a simulation it runs at once on this thread, because the timing of
-/// other threads differs from run to run.
+/// Runs blocking or long work on another thread. In a simulation it runs at once on this thread,
+/// because the timing of other threads differs from run to run.
 ///
 /// # Errors
 /// When the work panicked.

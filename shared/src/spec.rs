@@ -1,7 +1,7 @@
 //! The desired state of a node, and the state that its agent last proved.
 //!
-//! A [`NodeSpec`] is always complete, so a lost, repeated or delayed one is harmless. A [`NodeStatus`] contains only
-//! what was observed or proven, never what was merely requested.
+//! A [`NodeSpec`] is always complete, so a lost, repeated or delayed one is harmless. A
+//! [`NodeStatus`] contains only what was observed or proven, never what was merely requested.
 //!
 //! Everything that a spec or a status contains belongs in this folder. This file has the types
 //! that both use. The larger parts have their own modules:
@@ -48,8 +48,8 @@ pub use shipped::{KongLibraries, KongRocks};
 pub use status::{Entity, EntityReport, FoundPlugin, NodeStatus, PluginStatus, PreflightCheck};
 pub use step_word::StepWord;
 
-/// Log position of the entry that authorised an action: unique, ordered, never reused. Several commands may share one
-/// log entry, hence the offset.
+/// Log position of the entry that authorised an action: unique, ordered, never reused. Several
+/// commands may share one log entry, hence the offset.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -69,7 +69,8 @@ impl fmt::Display for Grant {
 pub struct ReleaseRef {
     pub version: String,
     pub digest: Digest,
-    // Omitted when it is the default, so that specs written and hashed before methods existed stay the same.
+    // Omitted when it is the default, so that specs written and hashed before methods existed stay
+    // the same.
     #[serde(default, skip_serializing_if = "Method::is_store")]
     pub method: Method,
     /// The nginx settings that it needs, as the release declares them.
@@ -120,7 +121,8 @@ impl ReleaseRef {
         self.nginx.iter().take(count)
     }
 
-    /// Whether both are the same files, placed by the same method, with the same settings. Versions are not compared.
+    /// Whether both are the same files, placed by the same method, with the same settings. Versions
+    /// are not compared.
     pub fn is_same_as(&self, other: &Self) -> bool {
         self.digest == other.digest
             && self.method == other.method

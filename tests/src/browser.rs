@@ -72,7 +72,8 @@ impl Browser {
 
     /// Makes chromedriver start Chromium.
     fn create_session(&mut self, port: &str, scripts: Scripts) {
-        // Without the sandbox, because tests run as root. No name resolves, so the browser reaches only loopback.
+        // Without the sandbox, because tests run as root. No name resolves, so the browser reaches
+        // only loopback.
         let arguments = [
             "--headless",
             "--no-sandbox",
@@ -164,8 +165,8 @@ impl Browser {
         });
     }
 
-    /// Sends `action` to the first element that matches. It retries, because the element may not exist
-    /// yet, and a live page may replace it.
+    /// Sends `action` to the first element that matches. It retries, because the element may not
+    /// exist yet, and a live page may replace it.
     fn act_on_element(&self, strategy: &str, selector: &str, action: &str, body: &Value) {
         until(&format!("{action} on {selector}"), || {
             let element = self
@@ -207,7 +208,8 @@ impl Browser {
         self.navigate(|| self.click_in_page(text));
     }
 
-    /// Types into the field that the CSS selector matches, presses Enter, and waits for the next page.
+    /// Types into the field that the CSS selector matches, presses Enter, and waits for the next
+    /// page.
     pub fn submit(&self, selector: &str, text: &str) {
         self.navigate(|| {
             self.act_on_element(
@@ -239,7 +241,8 @@ impl Browser {
             .collect()
     }
 
-    /// Checks that the page fits a phone. With `KCTL_TEST_SCREENSHOTS=DIR`, also saves pictures of it there.
+    /// Checks that the page fits a phone. With `KCTL_TEST_SCREENSHOTS=DIR`, also saves pictures of
+    /// it there.
     pub fn check_layout(&self, name: &str) {
         for (device, width, scheme) in [("phone", 375, "dark"), ("desktop", 1280, "light")] {
             let screen =

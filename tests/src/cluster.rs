@@ -1,5 +1,5 @@
-//! A development cluster of real processes. Tests change it through `kctl` and inspect it through Kong's own
-//! interfaces.
+//! A development cluster of real processes. Tests change it through `kctl` and inspect it through
+//! Kong's own interfaces.
 //!
 //! `kctl dev` starts the processes and lists them in `dev.json`. Throughout the fixtures, a `node`
 //! or `member` of type [`Value`] is an entry of that file:
@@ -96,7 +96,8 @@ pub fn kctl_binary() -> PathBuf {
 impl Cluster {
     /// Starts members, nodes and agents, and waits until all are healthy.
     ///
-    /// The nodes are stand-ins, unless `KCTL_TEST_KONG` and `KCTL_TEST_PG` name a real Kong and a Postgres server.
+    /// The nodes are stand-ins, unless `KCTL_TEST_KONG` and `KCTL_TEST_PG` name a real Kong and a
+    /// Postgres server.
     pub fn start(members: usize, nodes: usize) -> Self {
         Self::start_with(members, nodes, &[])
     }
@@ -223,7 +224,8 @@ impl Cluster {
         self.kctl(&["plugin", "remove", name, "--all-nodes", "--yes"])
     }
 
-    /// The current `dev.json`. A process that has ended has the pid 0, even before the supervisor has noticed.
+    /// The current `dev.json`. A process that has ended has the pid 0, even before the supervisor
+    /// has noticed.
     pub fn dev_json(&self) -> Value {
         let text = std::fs::read_to_string(self.dir.join("dev.json")).unwrap();
         let mut dev: Value = serde_json::from_str(&text).unwrap();
@@ -249,7 +251,8 @@ impl Cluster {
         self.dev_json()["members"].as_array().unwrap().clone()
     }
 
-    /// The version of `plugin` that the node's Admin API reports, or `None` if the plugin is not loaded.
+    /// The version of `plugin` that the node's Admin API reports, or `None` if the plugin is not
+    /// loaded.
     pub fn loaded_version(&self, node: &Value, plugin: &str) -> Option<String> {
         let (_, root) = get(&format!("{}/", node["admin"].as_str().unwrap())).ok()?;
         let entry = &root["plugins"]["available_on_server"][plugin];

@@ -88,8 +88,8 @@ impl Pod {
         pod
     }
 
-    /// The path of Kong's executable. Tests call it by this path, because the stand-in would otherwise
-    /// read the machine's kong.conf.
+    /// The path of Kong's executable. Tests call it by this path, because the stand-in would
+    /// otherwise read the machine's kong.conf.
     pub fn kong(&self) -> &str {
         str_field(&self.node, "kong")
     }

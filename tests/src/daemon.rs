@@ -135,8 +135,8 @@ impl Cluster {
         self.dir.join(format!("members/{id}/member.toml"))
     }
 
-    /// Configures a member that waits to join. `join_urls` has the quoted URLs of the members that it
-    /// contacts by itself.
+    /// Configures a member that waits to join. `join_urls` has the quoted URLs of the members that
+    /// it contacts by itself.
     pub fn configure_joining_member(&self, id: u64, join_urls: &str) -> MemberFile {
         let token = &self.json(&["cluster", "token", "create"])["token"];
         MemberFile::write(

@@ -14,8 +14,8 @@ pub fn agent_config(node: &Value) -> PathBuf {
     Path::new(str_field(node, "conf")).with_file_name("agent.toml")
 }
 
-/// Prepares a new node of the same cluster and database, without starting anything. Returns its directory, which has
-/// the kong.conf, and the path of its agent's configuration.
+/// Prepares a new node of the same cluster and database, without starting anything. Returns its
+/// directory, which has the kong.conf, and the path of its agent's configuration.
 pub fn new_node(cluster: &Cluster, id: &str) -> (PathBuf, PathBuf) {
     new_node_in(cluster, id, "default")
 }

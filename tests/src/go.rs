@@ -1,7 +1,7 @@
 //! An auth plugin in Go, its servers, and clients that check its answers.
 //!
-//! For the stand-in, the executables are copies of `plugin-server`. For a real Kong, `KCTL_TEST_GO_BUILD` names a command that
-//! builds them with go-pdk: `COMMAND VERSION MODE FILE`.
+//! For the stand-in, the executables are copies of `plugin-server`. For a real Kong,
+//! `KCTL_TEST_GO_BUILD` names a command that builds them with go-pdk: `COMMAND VERSION MODE FILE`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -122,7 +122,8 @@ fn request_with_key(node: &Value, key: &str) -> Option<u16> {
     response.split(' ').nth(1)?.parse().ok()
 }
 
-/// Runs `work` while each node gets up to 100 requests a second. Returns the wrong answers of the nodes that gave some.
+/// Runs `work` while each node gets up to 100 requests a second. Returns the wrong answers of the
+/// nodes that gave some.
 pub fn wrong_statuses_during(
     nodes: &[Value],
     work: impl FnOnce(),

@@ -1,5 +1,5 @@
-//! Simulates several hosts on this machine: network namespaces with an address each, joined by a bridge in another
-//! namespace. Nothing outside these namespaces changes.
+//! Simulates several hosts on this machine: network namespaces with an address each, joined by a
+//! bridge in another namespace. Nothing outside these namespaces changes.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -33,7 +33,8 @@ impl Hosts {
     /// Creates hosts 1 to `count`.
     ///
     /// # Errors
-    /// If this machine does not allow it: no root, no iproute2, or no network namespaces. The text says why.
+    /// If this machine does not allow it: no root, no iproute2, or no network namespaces. The text
+    /// says why.
     pub fn new(count: u8) -> Result<Self, String> {
         // Tests of one executable can run in the same process.
         static NEXT_ID: AtomicU32 = AtomicU32::new(0);

@@ -32,7 +32,8 @@ pub fn run_kong(node: &Value, args: &[&str]) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-/// Stops a node's Kong. `kong stop` returns when the pid file is gone, which is shortly before the end.
+/// Stops a node's Kong. `kong stop` returns when the pid file is gone, which is shortly before the
+/// end.
 pub fn stop_kong(node: &Value) {
     let master =
         fs::read_to_string(Path::new(str_field(node, "prefix")).join("pids/nginx.pid")).unwrap();
@@ -41,7 +42,8 @@ pub fn stop_kong(node: &Value) {
     wait_for_exit(&master.trim().parse().unwrap());
 }
 
-/// Sets these keys in a node's kong.conf, or deletes those with an empty value, and restarts its Kong.
+/// Sets these keys in a node's kong.conf, or deletes those with an empty value, and restarts its
+/// Kong.
 pub fn restart_with_settings(node: &Value, settings: &[(&str, &str)]) {
     let conf = str_field(node, "conf");
     let mut new_lines = Vec::new();
@@ -67,7 +69,8 @@ pub fn restart_with_settings(node: &Value, settings: &[(&str, &str)]) {
     assert!(output.contains("Kong started"), "{output}");
 }
 
-/// Waits until each proxy's responses carry this version of the plugin. Control planes of a hybrid setup have no proxy.
+/// Waits until each proxy's responses carry this version of the plugin. Control planes of a hybrid
+/// setup have no proxy.
 pub fn wait_until_served(nodes: &[Value], version: Option<&str>) {
     let proxies: Vec<&Value> = nodes
         .iter()
@@ -113,8 +116,8 @@ pub fn attach(cluster: &Cluster, plugin: &str) {
     create_entity(cluster, "/routes/r/plugins", json!({ "name": plugin }));
 }
 
-/// Installs and uses a plugin, upgrades it, tries an upgrade that Kong rejects, and undoes the first upgrade.
-/// `configure_plugin` must configure the plugin on the route `/r`.
+/// Installs and uses a plugin, upgrades it, tries an upgrade that Kong rejects, and undoes the
+/// first upgrade. `configure_plugin` must configure the plugin on the route `/r`.
 pub fn install_upgrade_and_undo(cluster: &Cluster, name: &str, configure_plugin: impl FnOnce()) {
     let root = cluster.temp().to_owned();
     cluster

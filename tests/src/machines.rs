@@ -1,7 +1,8 @@
-//! Empty machines without systemd: simulated hosts with their own processes, host name and system directories.
+//! Empty machines without systemd: simulated hosts with their own processes, host name and system
+//! directories.
 //!
-//! kctl uses its real default paths there, and nothing of this machine changes. If this machine does not allow namespaces, the
-//! tests are skipped, unless `KCTL_TESTS_STRICT` is 1.
+//! kctl uses its real default paths there, and nothing of this machine changes. If this machine
+//! does not allow namespaces, the tests are skipped, unless `KCTL_TESTS_STRICT` is 1.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -145,7 +146,8 @@ impl Machines {
             .into()
     }
 
-    /// Installs the stand-in as the machine's Kong, with its settings in the file `conf`. All Kongs share one database.
+    /// Installs the stand-in as the machine's Kong, with its settings in the file `conf`. All Kongs
+    /// share one database.
     pub fn install_kong(&self, number: u8, conf: &str) {
         self.sh(
             number,

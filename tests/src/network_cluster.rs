@@ -1,7 +1,8 @@
 //! A cluster on seven simulated hosts, for tests of network partitions: three members, three nodes,
 //! and a user's workstation. Members and nodes are identified by the numbers of their hosts.
 //!
-//! If this machine does not allow network namespaces, the tests are skipped, unless `KCTL_TESTS_STRICT` is 1.
+//! If this machine does not allow network namespaces, the tests are skipped, unless
+//! `KCTL_TESTS_STRICT` is 1.
 
 use std::fs;
 use std::path::PathBuf;
@@ -32,8 +33,9 @@ pub struct NetworkCluster {
 }
 
 impl NetworkCluster {
-    /// Starts members and nodes on their hosts and waits until all are healthy. If `encrypted`, the first member starts alone and
-    /// the others join it with tokens. Returns `None` without network namespaces.
+    /// Starts members and nodes on their hosts and waits until all are healthy. If `encrypted`, the
+    /// first member starts alone and the others join it with tokens. Returns `None` without network
+    /// namespaces.
     pub fn start(encrypted: bool) -> Option<Self> {
         let hosts = match Hosts::new(WORKSTATION) {
             Ok(hosts) => hosts,
@@ -103,7 +105,8 @@ impl NetworkCluster {
         });
     }
 
-    /// Creates a join token and returns the arguments that pass it. `subcommand` is `cluster` or `start_node`.
+    /// Creates a join token and returns the arguments that pass it. `subcommand` is `cluster` or
+    /// `start_node`.
     fn create_join_args(&self, subcommand: &str) -> Vec<String> {
         if !self.encrypted {
             return Vec::new();
@@ -285,7 +288,8 @@ impl NetworkCluster {
             .count()
     }
 
-    /// A probe for [`until`]: `Some` if the operation waits for the unreachable agent of `start_node`.
+    /// A probe for [`until`]: `Some` if the operation waits for the unreachable agent of
+    /// `start_node`.
     pub fn probe_unreachable_agent(&self, id: &str, node: &str) -> Option<()> {
         let view = self.operation(id)?;
         view["waiting_on"]

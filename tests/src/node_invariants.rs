@@ -40,7 +40,8 @@ fn conf_value<'a>(conf: &'a str, key: &str) -> Option<&'a str> {
 }
 
 impl<'a> NodeInvariants<'a> {
-    /// `releases`: the sets of files that are allowed at the load path while the node lists `plugin`.
+    /// `releases`: the sets of files that are allowed at the load path while the node lists
+    /// `plugin`.
     pub fn new(node: &Value, plugin: &'a str, releases: &'a [Files]) -> Self {
         let conf = PathBuf::from(node["conf"].as_str().unwrap());
         let unmanaged_lines = unmanaged_lines(&fs::read_to_string(&conf).unwrap());

@@ -1,4 +1,5 @@
-//! A node as Kong's package leaves it: its configuration, prefix and executable belong to Kong's user, and the agent is root.
+//! A node as Kong's package leaves it: its configuration, prefix and executable belong to Kong's
+//! user, and the agent is root.
 //!
 //! It also listens on port 443, with a key that only root and a group can read.
 
@@ -177,7 +178,8 @@ impl PackagedNode {
         [certificate, key]
     }
 
-    /// Replaces Kong's executable with a script that records the user and the variables of each call.
+    /// Replaces Kong's executable with a script that records the user and the variables of each
+    /// call.
     fn wrap_executable(&mut self) {
         let mut real_kong = self.path("kong");
         let is_closed_to_others = |path: &Path| fs::metadata(path).unwrap().mode() & 0o001 == 0;

@@ -20,7 +20,8 @@ fn handler_source(version: &str, extra_code: &str) -> String {
     )
 }
 
-/// Writes `kong/plugins/NAME/{handler,schema}.lua` below a new directory in `root` and returns that directory.
+/// Writes `kong/plugins/NAME/{handler,schema}.lua` below a new directory in `root` and returns that
+/// directory.
 pub fn write(
     root: &Path,
     dir: &str,
@@ -62,7 +63,8 @@ pub fn files(source_dir: &Path, name: &str) -> crate::node_invariants::Files {
     ["handler.lua", "schema.lua"].map(file).into()
 }
 
-/// A plugin that loads only if nginx defines the shared dictionary `dict`. `kctl_toml` is the text of its kctl.toml.
+/// A plugin that loads only if nginx defines the shared dictionary `dict`. `kctl_toml` is the text
+/// of its kctl.toml.
 pub fn with_shared_dict(
     root: &Path,
     name: &str,

@@ -12,7 +12,8 @@ use crate::wait::{record_observation, until};
 /// Sends a signal, named as for `kill`: `CONT`, `HUP`.
 #[track_caller]
 pub fn signal(pid: &Value, signal: &str) {
-    // `dev.json` has 0 for a process that does not run. `kill` would take that for the test's own process group.
+    // `dev.json` has 0 for a process that does not run. `kill` would take that for the test's own
+    // process group.
     assert_ne!(pid, 0, "the process for SIG{signal} does not run");
     let status = Command::new("kill")
         .arg(format!("-{signal}"))
@@ -35,7 +36,8 @@ pub fn stop(pid: &Value) {
     wait_for_exit(pid);
 }
 
-/// Freezes a process. The signal goes to one thread, and the others run on until that thread gets a processor.
+/// Freezes a process. The signal goes to one thread, and the others run on until that thread gets a
+/// processor.
 #[track_caller]
 pub fn freeze(pid: &Value) {
     signal(pid, "STOP");
@@ -60,7 +62,8 @@ pub enum State {
     Ended,
 }
 
-/// The state of all threads: the first one can be a zombie while the others still have the files open.
+/// The state of all threads: the first one can be a zombie while the others still have the files
+/// open.
 pub fn state(pid: &Value) -> State {
     let Ok(process) = Process::new(i32::try_from(pid.as_i64().unwrap()).unwrap()) else {
         return State::Ended;

@@ -1,4 +1,5 @@
-//! Members of a control plane inside the test process: real consensus, TCP and stores, but no agents and no API.
+//! Members of a control plane inside the test process: real consensus, TCP and stores, but no
+//! agents and no API.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,8 @@ pub struct Members {
 }
 
 impl Members {
-    /// Prepares members 1 to `addresses.len()`, with their stores below `dir`, without starting them.
+    /// Prepares members 1 to `addresses.len()`, with their stores below `dir`, without starting
+    /// them.
     pub fn new(dir: &Path, addresses: &[String], snapshot_every: u64) -> Self {
         let address = |url: &String| MemberAddress {
             raft: format!("http://{url}"),
@@ -141,8 +143,8 @@ impl Members {
         leader
     }
 
-    /// A leader whose state has every acknowledged write. It looks for the leader again on each try, because the first
-    /// one may have been replaced.
+    /// A leader whose state has every acknowledged write. It looks for the leader again on each
+    /// try, because the first one may have been replaced.
     pub async fn confirmed_leader(&self) -> Consensus {
         until_async("a confirmed read", || async {
             let (_, leader) = self.current_leader()?;

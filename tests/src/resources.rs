@@ -44,8 +44,8 @@ impl Drop for ChildGuard {
     }
 }
 
-/// Raises the limit of open files, for this process and its children, as far as the system allows. Returns the new
-/// limit.
+/// Raises the limit of open files, for this process and its children, as far as the system allows.
+/// Returns the new limit.
 pub fn raise_open_files() -> u64 {
     let limits = getrlimit(Resource::Nofile);
     // Only root can raise the hard limit.

@@ -41,7 +41,8 @@ impl TestRock {
         }
     }
 
-    /// The rock `kong-plugin-NAME`. The plugin answers with the header `x-NAME`: its version and that of the module `uses`.
+    /// The rock `kong-plugin-NAME`. The plugin answers with the header `x-NAME`: its version and
+    /// that of the module `uses`.
     pub fn plugin(name: &str, version: &str, dependencies: &[&str], uses: Option<&str>) -> Self {
         let used = uses.map_or("''".into(), |module| format!("require {module:?}"));
         let handler = format!(
@@ -142,8 +143,8 @@ pub struct ServedRequest {
     pub status: u16,
 }
 
-/// Serves a directory until the process ends. A file `NAME.redirect` with a URL redirects the requests for `NAME`. As a proxy,
-/// it serves the same directory for every host.
+/// Serves a directory until the process ends. A file `NAME.redirect` with a URL redirects the
+/// requests for `NAME`. As a proxy, it serves the same directory for every host.
 #[derive(Clone, Debug)]
 pub struct WebServer {
     pub url: String,
@@ -179,8 +180,8 @@ impl WebServer {
         std::mem::take(&mut self.served.lock().unwrap())
     }
 
-    /// Makes the server send `answer`, which includes the status line, for all paths with this ending.
-    /// `/login` stays a web page.
+    /// Makes the server send `answer`, which includes the status line, for all paths with this
+    /// ending. `/login` stays a web page.
     pub fn fail(&self, ending: &str, answer: &str) {
         *self.failure.lock().unwrap() = Some((ending.into(), answer.into()));
     }

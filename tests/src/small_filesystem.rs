@@ -14,7 +14,8 @@ pub struct SmallFilesystem {
 }
 
 impl SmallFilesystem {
-    /// Mounts a tmpfs with these options, as for `mount -o`. Returns `None` and skips the test if mounting is not possible.
+    /// Mounts a tmpfs with these options, as for `mount -o`. Returns `None` and skips the test if
+    /// mounting is not possible.
     pub fn mount(mount_point: &Path, options: &str) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             skip("only root can mount a small file system");
@@ -41,7 +42,8 @@ impl SmallFilesystem {
         stat.f_bavail * stat.f_frsize
     }
 
-    /// Fills the file system until only `free` bytes are left. Delete the returned file to make room again.
+    /// Fills the file system until only `free` bytes are left. Delete the returned file to make
+    /// room again.
     pub fn fill(&self, free: u64) -> PathBuf {
         let ballast = self.mount_point.join("ballast");
         let mut file = fs::File::create(&ballast).unwrap();

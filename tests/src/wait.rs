@@ -39,8 +39,8 @@ fn apply_time_factor(time: Duration) -> Duration {
     )
 }
 
-/// Records `value` for the timeout message of the current wait, if any, and returns it. The fixtures
-/// that run commands and send requests call this themselves.
+/// Records `value` for the timeout message of the current wait, if any, and returns it. The
+/// fixtures that run commands and send requests call this themselves.
 pub fn record_observation<T: Debug>(value: T) -> T {
     OBSERVATIONS.with_borrow_mut(|waits| {
         if let Some(values) = waits.last_mut() {
@@ -59,8 +59,8 @@ pub fn until<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
     within(DEADLINE, what, probe)
 }
 
-/// Like [`until`], with a limit of its own. Use it where a later result would prove nothing, because
-/// one of the product's timeouts would cause it too.
+/// Like [`until`], with a limit of its own. Use it where a later result would prove nothing,
+/// because one of the product's timeouts would cause it too.
 #[track_caller]
 pub fn within<T>(limit: Duration, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let wait = Wait::begin(what, limit);

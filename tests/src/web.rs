@@ -24,7 +24,8 @@ fn split_url(url: &str) -> (&str, &str) {
         .unwrap()
 }
 
-/// Sends a request and returns the status with the rest of the answer. HTTP/1.0, so that the body comes without framing.
+/// Sends a request and returns the status with the rest of the answer. HTTP/1.0, so that the body
+/// comes without framing.
 pub(crate) async fn open(
     dialer: &Dialer,
     token: Option<&str>,
@@ -134,7 +135,8 @@ impl Cluster {
     }
 }
 
-/// Calls `on_line` for every line that a member's page sends, until it returns false or the connection ends.
+/// Calls `on_line` for every line that a member's page sends, until it returns false or the
+/// connection ends.
 pub fn follow_lines(
     dir: &Path,
     token: Option<&str>,

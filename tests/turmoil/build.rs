@@ -1,4 +1,5 @@
-//! Exports our `getrandom`, so that code that looks it up by name finds it too; see `src/entropy.rs`.
+//! Exports our `getrandom`, so that code that looks it up by name finds it too; see
+//! `src/entropy.rs`.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");

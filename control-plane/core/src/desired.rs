@@ -1,12 +1,13 @@
 //! Derives the *spec* of each node, the state that its agent should reach, from the replicated
 //! decisions. Specs are never stored.
 //!
-//! For each plugin, a spec says which releases' files the node keeps (`staged`) and which release Kong
-//! loads (`enabled`). That starts as the installed release, and each step of a running operation that
-//! was dispatched to the node changes it. The *grant* is the log position of the decision; the agent
-//! quotes it in its report.
+//! For each plugin, a spec says which releases' files the node keeps (`staged`) and which release
+//! Kong loads (`enabled`). That starts as the installed release, and each step of a running
+//! operation that was dispatched to the node changes it. The *grant* is the log position of the
+//! decision; the agent quotes it in its report.
 //!
-//! A plugin with an empty spec is to be removed. A plugin that the spec does not name is left alone.
+//! A plugin with an empty spec is to be removed. A plugin that the spec does not name is left
+//! alone.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +81,8 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     // Signatures follow the staged releases, so the plugins must be complete by now.
     spec.signed = signature_policy(state, group, &spec);
 
-    // A node has one entity task. An operation's task takes precedence over the search for leftovers.
+    // A node has one entity task. An operation's task takes precedence over the search for
+    // leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {
         spec.task = leftovers::scan_task(state, &record.group, group, node);
     }
@@ -229,7 +231,8 @@ fn plugin_spec(
             }
             StepKind::Detach | StepKind::Attach => {}
             StepKind::Disable => {
-                // Files stay until no node runs them, including files that a node already had when it joined.
+                // Files stay until no node runs them, including files that a node already had when
+                // it joined.
                 spec.staged.extend(release.clone());
                 spec.enabled = None;
             }
@@ -263,14 +266,15 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
     match operation.current_step() {
         // An undo is re-creating entities, and the node needs the plugin for them.
         Some(step) if step.kind == StepKind::Attach => Some(operation.applier.as_ref()?.grant),
-        // The operation is about to succeed. An ephemeral node must not drop what the group now has.
+        // The operation is about to succeed. An ephemeral node must not drop what the group now
+        // has.
         None if operation.phase == Phase::Progressing => record.arrival_grant(),
         _ => None,
     }
 }
 
-/// The grant with which the step was dispatched to the node. A node that left and joined again starts
-/// over, so earlier dispatches do not count.
+/// The grant with which the step was dispatched to the node. A node that left and joined again
+/// starts over, so earlier dispatches do not count.
 fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
     let entry = step.nodes.get(node)?;
     // An ephemeral node may return before the clock has moved, so compare log positions too.
@@ -280,8 +284,9 @@ fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
     entry.grant
 }
 
-/// The operations of a batch reach a node one after another. A release that shares a module with another plugin is enabled only
-/// while that plugin's release has the same module, so that Kong can load every spec.
+/// The operations of a batch reach a node one after another. A release that shares a module with
+/// another plugin is enabled only while that plugin's release has the same module, so that Kong can
+/// load every spec.
 fn hold_back_conflicts(state: &ClusterState, group: &Group, spec: &mut NodeSpec) {
     // Holding one release back may put another one in conflict, so repeat until none is left.
     while let Some((name, plugin)) = group
@@ -329,7 +334,8 @@ fn enabled_release<'a>(state: &'a ClusterState, spec: &PluginSpec) -> Option<&'a
     state.releases.get(&spec.enabled.as_ref()?.digest)
 }
 
-/// The purpose of the last step that was dispatched to the node. So it changes only with the node's grant.
+/// The purpose of the last step that was dispatched to the node. So it changes only with the node's
+/// grant.
 fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
     let last_dispatched = operation
         .steps
@@ -350,8 +356,8 @@ fn is_watched(operation: &Operation, node: &NodeId, grant: Grant) -> bool {
             .any(|wave| wave.grant_of(node) == Some(grant))
 }
 
-/// Whether the node joined a removal after the detach step. It does not get the plugin any more. Files that it already
-/// had stay until a step removes them or the removal is aborted.
+/// Whether the node joined a removal after the detach step. It does not get the plugin any more.
+/// Files that it already had stay until a step removes them or the removal is aborted.
 fn has_joined_after_detach(record: &Node, operation: &Operation) -> bool {
     operation.kind == OperationKind::Remove
         && operation.phase != Phase::RollingBack
@@ -360,8 +366,8 @@ fn has_joined_after_detach(record: &Node, operation: &Operation) -> bool {
             .any(|step| step.phase == StepPhase::Done && step.finished_at <= Some(record.joined_at))
 }
 
-/// The task to write or compare the group's managed configurations. It goes to the applier, or to all
-/// nodes if each has its own declarative file.
+/// The task to write or compare the group's managed configurations. It goes to the applier, or to
+/// all nodes if each has its own declarative file.
 fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<ConfigTask> {
     let revision = group.configs.current()?;
     let (applier, grant) = group.configs.applier.as_ref()?;
@@ -381,7 +387,8 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
     })
 }
 
-/// The task to scan, delete or re-create the plugin's entities, if the node is the operation's applier.
+/// The task to scan, delete or re-create the plugin's entities, if the node is the operation's
+/// applier.
 fn entity_task(operation: &Operation, node: &NodeId) -> Option<EntityTask> {
     let applier = operation
         .applier

@@ -1,7 +1,7 @@
 //! Decides what the leader proposes next, and says why an operation does not move.
 //!
-//! [`plan`] is pure. Its inputs are the replicated state, the agents' reports and the time. It keeps nothing between
-//! two calls, so a new leader needs only these three.
+//! [`plan`] is pure. Its inputs are the replicated state, the agents' reports and the time. It
+//! keeps nothing between two calls, so a new leader needs only these three.
 //!
 //! An operation is a list of *steps*, and its *cursor* is the current one. In a step, the leader
 //!
@@ -9,8 +9,8 @@
 //! 2. *settles* them: it turns each report that answers the grant into a *verdict*, and
 //! 3. passes the step's *barrier*, which moves the cursor, once all nodes have a verdict.
 //!
-//! In this folder, a function named `plan_…` returns the command to propose, and one named `check_…`
-//! returns a reason to wait. `None` means that there is no such command or reason.
+//! In this folder, a function named `plan_…` returns the command to propose, and one named
+//! `check_…` returns a reason to wait. `None` means that there is no such command or reason.
 
 mod applier;
 mod attach;
@@ -60,7 +60,8 @@ use gate::WaveGate;
 /// Why an operation does not move at the moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitingOn {
-    /// The node that the operation waits for. `None`: it waits for the control plane, or for time to pass.
+    /// The node that the operation waits for. `None`: it waits for the control plane, or for time
+    /// to pass.
     pub node: Option<NodeId>,
     pub reason: Code,
     pub message: String,
@@ -175,7 +176,8 @@ pub(crate) struct PlanningRound<'a> {
 }
 
 impl<'a> PlanningRound<'a> {
-    /// The node's report, if it came from the agent start that is currently registered. Earlier ones prove nothing.
+    /// The node's report, if it came from the agent start that is currently registered. Earlier
+    /// ones prove nothing.
     pub fn current_report(&self, node: &NodeId) -> Option<&'a fleet::AgentReport> {
         node_lookup::current_report(self.state.nodes.get(node), self.fleet.reports.get(node))
     }
@@ -293,7 +295,8 @@ impl<'a> PlanningRound<'a> {
             return served::plan_finish(self);
         };
 
-        // A batch rolls back as a whole. This comes before the pause, so that a paused operation follows too.
+        // A batch rolls back as a whole. This comes before the pause, so that a paused operation
+        // follows too.
         if let Some(command) = batch::plan_rollback_with_sibling(self) {
             return Some(command);
         }
@@ -310,7 +313,8 @@ impl<'a> PlanningRound<'a> {
             return Some(abort);
         }
 
-        // Entity work. The applier is checked in later steps too, because an entity may appear after detaching.
+        // Entity work. The applier is checked in later steps too, because an entity may appear
+        // after detaching.
         if let Some(command) = detach::plan_entity_work(self, step, &mut busy_nodes.appliers) {
             return Some(command);
         }
@@ -321,13 +325,15 @@ impl<'a> PlanningRound<'a> {
             return attach::plan(self);
         }
 
-        // Commit new verdicts first: the checks below read only the verdicts in the replicated state.
+        // Commit new verdicts first: the checks below read only the verdicts in the replicated
+        // state.
         let verdicts = self.collect_verdicts(step);
         if let Some(command) = settle_command(self.state, operation, verdicts) {
             return Some(command);
         }
 
-        // Failures come before progress, so that a failing operation passes no barrier and dispatches no more nodes.
+        // Failures come before progress, so that a failing operation passes no barrier and
+        // dispatches no more nodes.
         if let Some(stop) =
             on_failure::plan_stop(self, step).or_else(|| traffic::wave::plan_stop(self, step))
         {
@@ -343,7 +349,8 @@ impl<'a> PlanningRound<'a> {
         self.plan_dispatch(step, &mut busy_nodes.reloading)
     }
 
-    /// The verdicts that the agents' proofs allow now. Every other acting node adds a reason to wait.
+    /// The verdicts that the agents' proofs allow now. Every other acting node adds a reason to
+    /// wait.
     fn collect_verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
         let proof = barrier::RequiredProof::of(self, step);
         let mut verdicts = Vec::new();
@@ -381,7 +388,8 @@ impl<'a> PlanningRound<'a> {
             return command;
         }
 
-        // Wait for the batch after the gate, so that health checks continue while another operation is behind.
+        // Wait for the batch after the gate, so that health checks continue while another operation
+        // is behind.
         if let Some(waiting) = batch::check_siblings_ready(self) {
             return self.wait(waiting);
         }
@@ -393,7 +401,8 @@ impl<'a> PlanningRound<'a> {
         Some(self.advance_command(summary, checked, Some(scanned)))
     }
 
-    /// Lets as many nodes act as the policy, holds and windows, and the group's other operations allow.
+    /// Lets as many nodes act as the policy, holds and windows, and the group's other operations
+    /// allow.
     fn plan_dispatch(
         &mut self,
         step: &Step,
@@ -413,8 +422,8 @@ impl<'a> PlanningRound<'a> {
             .map(|(node, _)| node.clone())
             .collect();
 
-        // Leave out held nodes before the limits apply, so that they use up no slot. Usually no node is
-        // held, and with thousands of nodes it matters to skip the lookups then.
+        // Leave out held nodes before the limits apply, so that they use up no slot. Usually no
+        // node is held, and with thousands of nodes it matters to skip the lookups then.
         if self.state.nodes.values().any(|node| node.hold.is_some()) {
             self.remove_held_nodes(&mut nodes);
             self.remove_held_nodes(&mut new_nodes);

@@ -1,16 +1,17 @@
 //! The replicated state and the one function that changes it.
 //!
-//! [`apply`] is pure, deterministic and total: no clock, no randomness, no environment, no I/O, no hash-map order. Time
-//! and ids arrive in the command. Each handler checks first and mutates afterwards, so a [`Rejection`] changes nothing.
+//! [`apply`] is pure, deterministic and total: no clock, no randomness, no environment, no I/O, no
+//! hash-map order. Time and ids arrive in the command. Each handler checks first and mutates
+//! afterwards, so a [`Rejection`] changes nothing.
 //!
-//! [`stored`] has the types that go to disk. The other modules have the handlers, one for each family of
-//! commands. Three things recur in them:
+//! [`stored`] has the types that go to disk. The other modules have the handlers, one for each
+//! family of commands. Three things recur in them:
 //!
-//! - The leader decides on a state that may be out of date by the time of `apply`. So a command names
-//!   what it was based on, and its handler rejects it as `SUPERSEDED` if that has changed.
+//! - The leader decides on a state that may be out of date by the time of `apply`. So a command
+//!   names what it was based on, and its handler rejects it as `SUPERSEDED` if that has changed.
 //! - A handler that may change any node's spec sets `state.generation = at.index`.
-//! - `at.grant()` is the command's position in the log. It marks a permission for a node to act, and
-//!   only a report that quotes this *grant* counts as an answer.
+//! - `at.grant()` is the command's position in the log. It marks a permission for a node to act,
+//!   and only a report that quotes this *grant* counts as an answer.
 
 pub mod access;
 pub mod audit;
@@ -51,8 +52,8 @@ pub use registration::plan_registration;
 pub use restored::restore_from_backup;
 pub use stored::{command, model, operation, window};
 
-/// Applies one committed command. All guards are checked here, not only before proposing: if the state has changed in
-/// between, the command is rejected.
+/// Applies one committed command. All guards are checked here, not only before proposing: if the
+/// state has changed in between, the command is rejected.
 ///
 /// # Errors
 /// A [`Rejection`] with a stable code; the state is unchanged.
@@ -64,8 +65,8 @@ pub fn apply(
     apply_by(state, at, CONTROL_PLANE, command)
 }
 
-/// Like [`apply`], with `who` as the author in the audit log. Every command that changes something leaves one record,
-/// unless it is only about an ephemeral node.
+/// Like [`apply`], with `who` as the author in the audit log. Every command that changes something
+/// leaves one record, unless it is only about an ephemeral node.
 ///
 /// # Errors
 /// As [`apply`].
@@ -81,7 +82,8 @@ pub fn apply_by(
         ..at
     };
 
-    // Draft the audit records first: after the change, the command would look like a repeat of itself.
+    // Draft the audit records first: after the change, the command would look like a repeat of
+    // itself.
     let drafts = audit::draft_records(state, &command);
 
     let events = match command {

@@ -1,4 +1,5 @@
-//! Builds the views that people see from the replicated state, the leader's inventory and the plan's report.
+//! Builds the views that people see from the replicated state, the leader's inventory and the
+//! plan's report.
 //!
 //! A view is a protobuf message of `kctl.v1`, which the API, the dashboard and the command line use
 //! directly. All builders are methods of [`ViewSources`], in one file for each topic.
@@ -46,7 +47,8 @@ impl ViewSources<'_> {
             .collect();
         operations.sort_by_key(|operation| operation.created_at.map(|t| (t.seconds, t.nanos)));
 
-        // Some conditions of a node follow from the reports of other nodes, so only this view has them.
+        // Some conditions of a node follow from the reports of other nodes, so only this view has
+        // them.
         let plugins_in_use = in_use::collect_by_database(self);
         let mut plane_conditions = data_planes::find_lost_planes(self);
         let mut nodes = Vec::new();

@@ -1,10 +1,12 @@
-//! Runs `apply`, `node_spec` and `plan` together against a small world of model agents, one run for each seed.
+//! Runs `apply`, `node_spec` and `plan` together against a small world of model agents, one run for
+//! each seed.
 //!
-//! The invariants must hold during chaos. Once faults stop, every operation must end, and `plan` must have nothing left
-//! to propose. A failure prints its seed: `CORE_SEED=<n> cargo test -p kctl-core --test core` replays only that run.
+//! The invariants must hold during chaos. Once faults stop, every operation must end, and `plan`
+//! must have nothing left to propose. A failure prints its seed:
+//! `CORE_SEED=<n> cargo test -p kctl-core --test core` replays only that run.
 //!
-//! `world`, `people` and `pods` are fixtures; read the top of `core/world.rs` first. This file tests the plain
-//! course of installs and removals, and each other module tests one topic.
+//! `world`, `people` and `pods` are fixtures; read the top of `core/world.rs` first. This file
+//! tests the plain course of installs and removals, and each other module tests one topic.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

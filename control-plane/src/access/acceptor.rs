@@ -129,7 +129,8 @@ impl Acceptor {
         None
     }
 
-    /// The usual cause of a failed accept is a lack of file descriptors, which ends only when a connection closes.
+    /// The usual cause of a failed accept is a lack of file descriptors, which ends only when a
+    /// connection closes.
     async fn recover_from_accept_error(&mut self, error: &io::Error) {
         if self.should_log(error.to_string()) {
             tracing::warn!(%error, "cannot accept a connection");

@@ -30,7 +30,8 @@ use crate::state::access::{Role, TokenPurpose, check_holder};
 
 /// Characters of the name that a client gives itself; longer ones are truncated.
 const MAX_CLIENT_NAME_CHARS: usize = 200;
-/// Most requests of one caller at the same time, streams included. A dashboard or a pipeline needs a few.
+/// Most requests of one caller at the same time, streams included. A dashboard or a pipeline needs
+/// a few.
 const MAX_CONCURRENT_REQUESTS: usize = 256;
 /// The same for one connection without credentials. Health checks and joining need one.
 const MAX_CONCURRENT_ANONYMOUS_REQUESTS: usize = 4;
@@ -38,8 +39,8 @@ const MAX_CONCURRENT_ANONYMOUS_REQUESTS: usize = 4;
 pub const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
 /// The methods that accept a revoked certificate, because they tell its holder what happened.
 ///
-/// The answer to a removed member names the cluster's epoch, so that it does not take a restored copy of its cluster for its own. A
-/// rejected agent is listed for `kctl node approve`.
+/// The answer to a removed member names the cluster's epoch, so that it does not take a restored
+/// copy of its cluster for its own. A rejected agent is listed for `kctl node approve`.
 const METHODS_ACCEPTING_REVOKED: [&str; 2] = [
     "kctl.raft.v1.PeerService/Holdings",
     "kctl.agent.v1.AgentService/Session",
@@ -51,7 +52,8 @@ const BOOT_METHODS: [&str; 3] = [
     "kctl.agent.v1.AgentService/BootArtifact",
     "kctl.agent.v1.AgentService/ReportFailedStart",
 ];
-/// The methods that accept a token for one login. Such a token is printed, so it may be in a journal.
+/// The methods that accept a token for one login. Such a token is printed, so it may be in a
+/// journal.
 const LOGIN_METHODS: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
 /// The method that accepts the expired certificate of a node.
 const RENEW_METHOD: &str = "kctl.v1.AuthService/Renew";
@@ -87,10 +89,12 @@ impl Authorizer {
         self.encrypted || self.consensus.with_state(|state| state.access.required)
     }
 
-    /// Authenticates and authorizes a request. `fallback_token` is used if the headers have no token.
+    /// Authenticates and authorizes a request. `fallback_token` is used if the headers have no
+    /// token.
     ///
     /// # Errors
-    /// `CREDENTIALS_REQUIRED`, `ROLE_TOO_LOW`, `NOT_ALLOWED`, `TOO_MANY_REQUESTS`, `NO_QUORUM`, and those of tokens and certificates.
+    /// `CREDENTIALS_REQUIRED`, `ROLE_TOO_LOW`, `NOT_ALLOWED`, `TOO_MANY_REQUESTS`, `NO_QUORUM`, and
+    /// those of tokens and certificates.
     pub async fn admit(
         &self,
         rule: &AccessRule,
@@ -149,7 +153,8 @@ impl Authorizer {
         Ok((caller, Some(permit)))
     }
 
-    /// The caller's certificate. It comes from the connection, or from a header if a member forwards the request.
+    /// The caller's certificate. It comes from the connection, or from a header if a member
+    /// forwards the request.
     fn caller_certificate(
         &self,
         peer: Option<&ConnectionPeer>,
@@ -295,7 +300,8 @@ fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
             (Some(needed), _) if *role < needed => {
                 return Err(role_too_low(&caller.name, *role, needed, method));
             }
-            // An administrator's methods concern the whole cluster: a backup has the secrets of all groups.
+            // An administrator's methods concern the whole cluster: a backup has the secrets of all
+            // groups.
             (Some(Role::Admin), Some(group)) => return Err(group_not_allowed(&caller.name, group)),
             (needed, _) => needed.is_some(),
         },

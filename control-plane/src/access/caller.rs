@@ -1,10 +1,13 @@
-//! The caller of the current request, for the handlers whose decision depends on more than the method.
+//! The caller of the current request, for the handlers whose decision depends on more than the
+//! method.
 //!
-//! A token for one group is checked where commands are proposed, by the subjects of their audit records. Handlers that
-//! reach an agent or a group's stored configurations check it with [`ensure_group_allowed`].
+//! A token for one group is checked where commands are proposed, by the subjects of their audit
+//! records. Handlers that reach an agent or a group's stored configurations check it with
+//! [`ensure_group_allowed`].
 //!
-//! Only the task of a gRPC request has a caller. In a spawned task, a response stream or an HTTP handler, [`caller`] and
-//! every check that uses it fail. Read the caller before that, and pass it on.
+//! Only the task of a gRPC request has a caller. In a spawned task, a response stream or an HTTP
+//! handler, [`caller`] and every check that uses it fail. Read the caller before that, and pass it
+//! on.
 
 use kctl_net::tls::VerifiedCertificate;
 use kctl_shared::certificate::Subject;
@@ -178,8 +181,8 @@ pub fn ensure_command_allowed(state: &ClusterState, command: &Command) -> Result
     Err(group_not_allowed(&name, &group))
 }
 
-/// Rejects a caller that belongs to another group than a resource. It applies to reads as to writes, because even a
-/// comparison tells something about a secret.
+/// Rejects a caller that belongs to another group than a resource. It applies to reads as to
+/// writes, because even a comparison tells something about a secret.
 ///
 /// # Errors
 /// `GROUP_NOT_ALLOWED`, `CREDENTIALS_REQUIRED`, and as [`caller`].

@@ -1,7 +1,8 @@
 //! Limits the connections of a listener.
 //!
-//! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed number of slots. A new one
-//! takes the slot of the oldest one from the address that has the most, so a flood closes its own connections first.
+//! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed
+//! number of slots. A new one takes the slot of the oldest one from the address that has the most,
+//! so a flood closes its own connections first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,13 +17,14 @@ use tokio::time::Instant;
 
 /// Most connections. The largest supported cluster has 10,000 agents with up to three each.
 const MAX_CONNECTIONS: usize = 65_536;
-/// Most connections from one address, so that a single machine cannot take all. Thousands of agents may share the address of a
-/// gateway.
+/// Most connections from one address, so that a single machine cannot take all. Thousands of agents
+/// may share the address of a gateway.
 const MAX_CONNECTIONS_PER_ADDRESS: usize = MAX_CONNECTIONS / 2;
 /// Most anonymous connections. This bounds the memory that callers without credentials can occupy.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 1_024;
-/// A younger anonymous connection is never evicted. This is enough for a handshake between continents. During a flood, a
-/// listener accepts [`MAX_ANONYMOUS_CONNECTIONS`] connections in this time.
+/// A younger anonymous connection is never evicted. This is enough for a handshake between
+/// continents. During a flood, a listener accepts [`MAX_ANONYMOUS_CONNECTIONS`] connections in this
+/// time.
 const GRACE: Duration = Duration::from_millis(400);
 /// If this many connections authenticate within [`BURST_WINDOW`], agents are reconnecting, and the
 /// slots become free by themselves. Evicting handshakes then would waste the work on them.
@@ -112,8 +114,8 @@ impl ConnectionLimiter {
         has_room || self.evict()
     }
 
-    /// Closes one anonymous connection, unless it is too young or agents are reconnecting in a burst.
-    /// Returns whether it did.
+    /// Closes one anonymous connection, unless it is too young or agents are reconnecting in a
+    /// burst. Returns whether it did.
     pub fn evict(&self) -> bool {
         let mut table = self.table();
         let Some(slot) = table.take_slot_to_evict() else {
@@ -153,7 +155,8 @@ impl ConnectionLimiter {
 }
 
 impl ConnectionPermit {
-    /// Records that the connection showed valid credentials. No other connection displaces it from now on.
+    /// Records that the connection showed valid credentials. No other connection displaces it from
+    /// now on.
     pub fn mark_authenticated(&self) {
         let mut table = self.limiter.table();
         if table.free_slot(self.address, self.number).is_some() {

@@ -1,7 +1,8 @@
 //! Passes requests from a follower to the leader, so that one address of any member is enough.
 //!
-//! The follower copies the request and its streams, token included, and says which certificate the caller presented. The leader
-//! believes that from members only, and then decides about the original caller.
+//! The follower copies the request and its streams, token included, and says which certificate the
+//! caller presented. The leader believes that from members only, and then decides about the
+//! original caller.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -67,7 +68,8 @@ impl Forwarder {
         }
     }
 
-    /// Each request gets a connection of its own: thousands of agents' streams would exceed the limits of a shared one.
+    /// Each request gets a connection of its own: thousands of agents' streams would exceed the
+    /// limits of a shared one.
     pub(super) async fn connect(&self, leader: &str) -> Option<Channel> {
         let connected = self.publisher.dialer.connect(leader, TIMEOUTS).await;
         connected

@@ -151,7 +151,8 @@ where
     }
 }
 
-/// Ends the response with the fault that `interruption` yields. Holds `permit` while the body lives.
+/// Ends the response with the fault that `interruption` yields. Holds `permit` while the body
+/// lives.
 fn make_revocable(
     response: Response<Body>,
     interruption: impl Future<Output = Fault> + Send + 'static,
@@ -166,7 +167,8 @@ fn make_revocable(
     })
 }
 
-/// The body of an answer. It ends early if the caller's token is revoked, or the member that forwards it shuts down.
+/// The body of an answer. It ends early if the caller's token is revoked, or the member that
+/// forwards it shuts down.
 struct RevocableBody {
     body: Body,
     /// `None` once the body has ended early.
@@ -204,9 +206,9 @@ impl hyper::body::Body for RevocableBody {
     }
 }
 
-/// Splits the stream of an agent into small frames, so that one large message does not leave a large
-/// buffer behind ([`kctl_shared::codec::ShrinkingDecoder`]). tonic reserves a message's size on top
-/// of the part that has arrived, so small frames keep the excess small.
+/// Splits the stream of an agent into small frames, so that one large message does not leave a
+/// large buffer behind ([`kctl_shared::codec::ShrinkingDecoder`]). tonic reserves a message's size
+/// on top of the part that has arrived, so small frames keep the excess small.
 fn split_into_pieces(body: Body) -> Body {
     let split = |data| {
         stream::iter(

@@ -1,4 +1,5 @@
-//! The certificates of this member: where they come from at its first start, and how they are renewed.
+//! The certificates of this member: where they come from at its first start, and how they are
+//! renewed.
 //!
 //! | The member | gets its first certificate from |
 //! |---|---|
@@ -7,8 +8,9 @@
 //! | joins a cluster | the leader, for a token |
 //! | knows the cluster's authority | itself |
 //!
-//! Every member has the sealed key of the authority in its replicated state, so it renews its certificate by itself.
-//! The same background task creates the first administrator's token and those of `[node_tokens]`.
+//! Every member has the sealed key of the authority in its replicated state, so it renews its
+//! certificate by itself. The same background task creates the first administrator's token and
+//! those of `[node_tokens]`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ use crate::vault::Vault;
 const CERTIFICATES_FILE: &str = "certificates";
 /// In the data directory: a new authority, until the cluster has stored it.
 const NEW_AUTHORITY_FILE: &str = "authority";
-/// In the data directory: the first administrator's token, until it was used. An empty file asks the leader for a new one.
+/// In the data directory: the first administrator's token, until it was used. An empty file asks
+/// the leader for a new one.
 const ADMIN_TOKEN_FILE: &str = "admin-token";
 /// How often a member checks whether something has to be renewed.
 pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -209,16 +212,18 @@ impl MemberIdentity {
         })
     }
 
-    /// Whether to dial `http://` addresses with TLS too. Before credentials are required, some members may not speak it yet.
+    /// Whether to dial `http://` addresses with TLS too. Before credentials are required, some
+    /// members may not speak it yet.
     fn needs_tls(&self) -> bool {
         self.config.is_encrypted() || self.consensus.with_state(|state| state.access.required)
     }
 
-    /// Issues this member's certificate, if it has no valid one but knows the cluster's authority: after a restore, if the
-    /// member was off for long, or if its names have changed.
+    /// Issues this member's certificate, if it has no valid one but knows the cluster's authority:
+    /// after a restore, if the member was off for long, or if its names have changed.
     ///
     /// # Errors
-    /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`, `CERTIFICATE_INVALID`.
+    /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`,
+    /// `CERTIFICATE_INVALID`.
     pub fn reissue_if_unusable(&self) -> Result<(), Fault> {
         let has_names = self.config.tls.cert_file.is_some()
             || CertificateNames::from_config(&self.config)?
@@ -388,7 +393,8 @@ impl MemberIdentity {
         Ok(())
     }
 
-    /// Creates a token for the first administrator. In a new cluster, also makes credentials necessary.
+    /// Creates a token for the first administrator. In a new cluster, also makes credentials
+    /// necessary.
     async fn create_admin_token(&self, is_secured: bool) -> Result<(), Fault> {
         self.levels.require(Level::TWO).await?;
         let new_authority = if is_secured || self.config.tls.cert_file.is_some() {
@@ -468,7 +474,8 @@ impl MemberIdentity {
         Ok(())
     }
 
-    /// `pin` is the fingerprint of the authority in the token. Without one, the client needs a CA file.
+    /// `pin` is the fingerprint of the authority in the token. Without one, the client needs a CA
+    /// file.
     fn print_login_command(&self, token: &Token, pin: Option<Digest>) -> Result<(), Fault> {
         let url = self.config.address()?.encrypted().grpc;
         let ca = match &self.config.tls.ca_file {

@@ -16,7 +16,8 @@ use crate::raft::MemberAddress;
 pub struct CertificateNames {
     /// The hosts of the member's URLs, and `names` in `[tls]`. Clients use them.
     pub configured: BTreeSet<String>,
-    /// Loopback and the addresses that it listens on. An authority with name constraints may leave them out.
+    /// Loopback and the addresses that it listens on. An authority with name constraints may leave
+    /// them out.
     implied: BTreeSet<String>,
 }
 
@@ -65,7 +66,8 @@ impl CertificateNames {
         self.configured.union(&self.implied).cloned().collect()
     }
 
-    /// Whether the certificate has every configured name, and none that was taken out of the configuration.
+    /// Whether the certificate has every configured name, and none that was taken out of the
+    /// configuration.
     pub fn match_certificate(&self, material: &Material) -> bool {
         let hosts = material.hosts();
         let is_wanted = |host: &String| host == MEMBER_DNS_NAME || self.implied.contains(host);

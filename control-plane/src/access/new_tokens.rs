@@ -25,8 +25,8 @@ pub async fn wait_for_token(consensus: &Consensus, token: &Token) -> Result<(), 
         return Ok(());
     }
 
-    // A real token is usually replicated before the catch-up ends. Watching for it means that callers
-    // with unknown tokens, who also wait for catch-ups, cannot delay this one.
+    // A real token is usually replicated before the catch-up ends. Watching for it means that
+    // callers with unknown tokens, who also wait for catch-ups, cannot delay this one.
     let token_replicated = async {
         let mut applied = consensus.watch_applied();
         while !is_known() && applied.changed().await.is_ok() {}

@@ -1,4 +1,5 @@
-//! Join tokens that were made before the cluster, so that a Helm chart can give one to the members and to Kong's pods at once.
+//! Join tokens that were made before the cluster, so that a Helm chart can give one to the members
+//! and to Kong's pods at once.
 
 use kctl_net::tls::{Token, read};
 use kctl_shared::certificate::{DAY_MS, UNLIMITED_USES};
@@ -12,7 +13,8 @@ use crate::state::access::{AccessChange, TokenPurpose, TokenRecord};
 const LIFETIME_MS: u64 = 10 * 365 * DAY_MS;
 
 impl MemberIdentity {
-    /// On the leader, creates the tokens of `[node_tokens]` that the cluster does not know. A revoked one stays revoked.
+    /// On the leader, creates the tokens of `[node_tokens]` that the cluster does not know. A
+    /// revoked one stays revoked.
     pub(super) async fn adopt_node_tokens(&self) -> Result<(), Fault> {
         if !self.is_leader() || !self.consensus.with_state(|state| state.access.is_secured()) {
             return Ok(());

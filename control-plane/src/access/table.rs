@@ -19,7 +19,8 @@ pub struct AccessRule {
     pub nodes: bool,
     /// Other members.
     pub members: bool,
-    /// The dashboard's cookie counts in place of a token: for the page, its buttons and the data that it links to.
+    /// The dashboard's cookie counts in place of a token: for the page, its buttons and the data
+    /// that it links to.
     pub browsers: bool,
     /// A follower answers this gRPC method itself instead of forwarding it.
     pub local: bool,
@@ -237,7 +238,8 @@ pub const TABLE: &[AccessRule] = &[
     open("GET /login"),
     open("POST /login"),
     open("POST /logout"),
-    // The dashboard's buttons: a preview, then the change. The rows of the methods that they call decide too.
+    // The dashboard's buttons: a preview, then the change. The rows of the methods that they call
+    // decide too.
     operator("GET /operations/{id}/{verb}").and_browsers(),
     operator("POST /operations/{id}/{verb}").and_browsers(),
     operator("GET /nodes/{id}/{verb}").and_browsers(),

@@ -15,8 +15,8 @@ use crate::views::ViewSources;
 
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or KongClusterPlugin: kubectl explain kongplugin";
 
-/// Rejects a plugin that kctl manages and that some node of the group does not load: with a configuration of it, that node
-/// could not reload or start any more.
+/// Rejects a plugin that kctl manages and that some node of the group does not load: with a
+/// configuration of it, that node could not reload or start any more.
 ///
 /// # Errors
 /// `CONFIG_PLUGIN_NOT_EVERYWHERE`, `GROUP_NOT_FOUND`.
@@ -128,8 +128,8 @@ pub(crate) fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Re
     )))
 }
 
-/// Rejects changes of configurations whose plugin is being changed. The new release was checked only against the configurations that
-/// Kong had when the operation started.
+/// Rejects changes of configurations whose plugin is being changed. The new release was checked
+/// only against the configurations that Kong had when the operation started.
 ///
 /// # Errors
 /// `PLUGIN_BUSY`.

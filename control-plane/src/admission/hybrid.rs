@@ -1,4 +1,5 @@
-//! Finds who holds the plugin configurations of a group, and decides whether a removal can be sure that they are gone.
+//! Finds who holds the plugin configurations of a group, and decides whether a removal can be sure
+//! that they are gone.
 //!
 //! In Kong's hybrid mode, data planes get their configuration from a Kong control plane, which may
 //! be in another group or have no agent at all. "Control plane" means Kong's in this file.
@@ -23,7 +24,8 @@ pub(crate) enum ConfigOwner {
     Group,
     /// The group has data planes, and their control planes are in these groups.
     OtherGroups(BTreeSet<GroupName>),
-    /// The group has only data planes, and their control plane has no agent. Konnect is such a control plane.
+    /// The group has only data planes, and their control plane has no agent. Konnect is such a
+    /// control plane.
     Unmanaged,
     /// Nowhere, until a node of the group gets an Admin API.
     Unreachable,
@@ -106,8 +108,9 @@ pub(super) fn removal_hint(
     }
 }
 
-/// Checks that the removal can delete the plugin's configurations, or that they are gone already. `--configs-gone` is accepted
-/// only where kctl cannot look, and only if no data plane contradicts it.
+/// Checks that the removal can delete the plugin's configurations, or that they are gone already.
+/// `--configs-gone` is accepted only where kctl cannot look, and only if no data plane contradicts
+/// it.
 ///
 /// # Errors
 /// `NO_ADMIN_API`, `CONTROL_PLANE_FIRST`, `DATA_PLANE_BEHIND`, `INVALID_OPERATION`.

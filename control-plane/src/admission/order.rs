@@ -7,7 +7,8 @@ use crate::rollout::fleet::Liveness;
 use crate::rollout::traffic;
 use crate::views::ViewSources;
 
-/// Nodes that can show whether a release works come first: those with traffic, then those with a Kong that runs.
+/// Nodes that can show whether a release works come first: those with traffic, then those with a
+/// Kong that runs.
 pub(super) fn canaries_first(sources: ViewSources<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut order = nodes.to_vec();
     order.sort_by_cached_key(|node| {

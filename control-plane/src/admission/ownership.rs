@@ -1,7 +1,7 @@
 //! Keeps an install from replacing code that kctl does not manage.
 //!
-//! A plugin that Kong bundles is never replaced. A foreign copy of the plugin, or a module that Kong
-//! ships, is replaced only if the request says so.
+//! A plugin that Kong bundles is never replaced. A foreign copy of the plugin, or a module that
+//! Kong ships, is replaced only if the request says so.
 
 use kctl_package::{KnownKong, ensure_no_shadows};
 use kctl_shared::codes::Code;

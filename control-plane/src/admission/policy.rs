@@ -49,7 +49,8 @@ fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
         .collect()
 }
 
-/// Builds the policy of an operation on `node_count` nodes. An empty or zero field means its default.
+/// Builds the policy of an operation on `node_count` nodes. An empty or zero field means its
+/// default.
 pub(super) fn resolve(
     kind: OperationKind,
     policy: Option<v1::RolloutPolicy>,
@@ -156,7 +157,8 @@ fn parse_on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault>
     Ok(wanted)
 }
 
-/// Parses the step of a removal to stop after. `None` means the whole removal, which ends with purge.
+/// Parses the step of a removal to stop after. `None` means the whole removal, which ends with
+/// purge.
 pub(super) fn parse_stop_after(step: &str) -> Result<Option<StepKind>, Fault> {
     match StepKind::parse(step) {
         None if step.is_empty() => Ok(None),

@@ -52,8 +52,8 @@ pub(super) fn assign(
         return Ok(());
     }
 
-    // Neither traffic nor one failed node takes a rescue back, because that would restore the harmful release. The undo of a
-    // removal needs every node.
+    // Neither traffic nor one failed node takes a rescue back, because that would restore the
+    // harmful release. The undo of a removal needs every node.
     policy.traffic = policy.traffic.min(TrafficCheck::Report);
     if requested.on_failure.is_empty() && operation.previous.is_some() {
         policy.on_failure = OnFailure::Continue;

@@ -1,7 +1,8 @@
-//! Undo: an install of an earlier revision, which also restores the configurations that the last removal deleted.
+//! Undo: an install of an earlier revision, which also restores the configurations that the last
+//! removal deleted.
 //!
-//! A running operation locks the plugin. If traffic shows harm to clients, the undo does not fail on
-//! that lock: [`obstacle_to_undo`] says how to get past the operation.
+//! A running operation locks the plugin. If traffic shows harm to clients, the undo does not fail
+//! on that lock: [`obstacle_to_undo`] says how to get past the operation.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -17,7 +18,8 @@ use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use crate::views::ViewSources;
 
-/// Finds the revision to restore: number `to`, or with 0 the one before the newest. A removal's own revision holds what it removed.
+/// Finds the revision to restore: number `to`, or with 0 the one before the newest. A removal's own
+/// revision holds what it removed.
 ///
 /// `removal_hint`: the hint for an undo that would have to remove the plugin.
 fn find_revision<'a>(
@@ -109,7 +111,8 @@ pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Resul
         return Ok(decision);
     };
 
-    // Store the hash of the undo request, not that of the derived install: a retry is compared with it above.
+    // Store the hash of the undo request, not that of the derived install: a retry is compared with
+    // it above.
     operation.request_body = body_hash;
 
     add_attach_step(state, &record, &mut operation)?;
@@ -126,7 +129,8 @@ pub(crate) enum Obstacle {
     Ending(OperationId),
 }
 
-/// The operation that an undo aborts. Without visible harm, an undo leaves other people's operations alone.
+/// The operation that an undo aborts. Without visible harm, an undo leaves other people's
+/// operations alone.
 pub(crate) fn obstacle_to_undo(
     sources: ViewSources<'_>,
     request: &v1::UndoRequest,
@@ -155,7 +159,8 @@ pub(crate) fn obstacle_to_undo(
         return Ok(Some(Obstacle::Harmful(running.id.clone())));
     }
 
-    // An undo that is going to be rejected must abort nothing, so try it on a copy without the lock.
+    // An undo that is going to be rejected must abort nothing, so try it on a copy without the
+    // lock.
     let mut unlocked = sources.state.clone();
     if let Some(entry) = unlocked
         .groups

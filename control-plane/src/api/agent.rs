@@ -44,7 +44,8 @@ use handshake::ConnectedAgent;
 
 /// The interval of heartbeats with few agents.
 const MIN_HEARTBEAT_MS: u32 = 2_000;
-/// The lease of an entity task and the age at which a node is suspected tolerate two such intervals.
+/// The lease of an entity task and the age at which a node is suspected tolerate two such
+/// intervals.
 const MAX_HEARTBEAT_MS: u32 = 5_000;
 /// Most heartbeats a second that the leader wants to receive. They take a few hundredths of a core.
 const MAX_HEARTBEATS_PER_SECOND: u32 = 1_000;
@@ -168,7 +169,8 @@ struct AgentStream {
     api: Arc<Api>,
     caller: Caller,
     outgoing: Outgoing,
-    /// A follower forwards the stream. The agent cannot reach this member, so it must not be sent to its HTTP port for artifacts.
+    /// A follower forwards the stream. The agent cannot reach this member, so it must not be sent
+    /// to its HTTP port for artifacts.
     is_forwarded: bool,
 }
 
@@ -281,7 +283,8 @@ impl AgentStream {
                     decided.mark_changed();
                 }
             }
-            // All arms are cancel-safe: watches keep their value, and tonic's `message()` keeps a partly read frame.
+            // All arms are cancel-safe: watches keep their value, and tonic's `message()` keeps a
+            // partly read frame.
             tokio::select! {
                 () = self.api.shutdown.cancelled() => break,
                 () = agent.handle.replaced.cancelled() => break,

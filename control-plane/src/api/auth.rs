@@ -20,7 +20,8 @@ use crate::access::{Caller, Privilege, caller};
 use crate::state::Command;
 use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
 
-/// The lifetime of a login's token: as long as nodes may be off, so that its owner still gets in when they return.
+/// The lifetime of a login's token: as long as nodes may be off, so that its owner still gets in
+/// when they return.
 const LOGIN_TTL_MS: u64 = 90 * DAY_MS;
 const DEFAULT_TTL_MS: u64 = 3_600_000;
 const MAX_TTL_MS: u64 = 5 * 365 * DAY_MS;

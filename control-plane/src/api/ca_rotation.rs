@@ -39,7 +39,8 @@ impl Api {
         self.levels.require(Level::THREE).await?;
         let next = Authority::from_pem(&request.certificate, request.key.clone())?;
 
-        // A member that cannot get a certificate, or misses the change, would be locked out for good.
+        // A member that cannot get a certificate, or misses the change, would be locked out for
+        // good.
         let members = self.consensus.members();
         let answering_members = self.artifacts.holdings().await;
         for (id, member) in &members {
@@ -58,7 +59,8 @@ impl Api {
         Ok(next)
     }
 
-    /// Rejects encryption while agents run a build without TLS, because it cannot be turned off again.
+    /// Rejects encryption while agents run a build without TLS, because it cannot be turned off
+    /// again.
     pub(super) fn ensure_agents_support_tls(&self) -> Result<(), Fault> {
         let old_agents: Vec<String> = self.publisher.view(|sources| {
             let nodes = sources
@@ -78,8 +80,8 @@ impl Api {
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade these agents first"))
     }
 
-    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out disconnected nodes. It
-    /// leaves out no member: a token cannot bring one back.
+    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves
+    /// out disconnected nodes. It leaves out no member: a token cannot bring one back.
     pub(super) async fn machines_without_newest_certificate(
         &self,
         force: bool,

@@ -19,7 +19,8 @@ impl ClusterService for Api {
         _: Request<v1::ClusterRequest>,
     ) -> Result<Response<v1::ClusterView>, Status> {
         let mut view = self.publisher.cluster();
-        // Only the leader asks members what they have stored. The other members take it from the leader's view.
+        // Only the leader asks members what they have stored. The other members take it from the
+        // leader's view.
         let leader_view = if view.leader.is_some() {
             self.views.borrow().cluster.clone().unwrap_or_default()
         } else {

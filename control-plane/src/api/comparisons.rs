@@ -1,7 +1,7 @@
 //! Asks an agent to compare plugin configurations, and receives the answer.
 //!
-//! The leader sends the request with the stored set, because only an agent can resolve names and knows the schemas. The
-//! agent answers with the differences and the new set.
+//! The leader sends the request with the stored set, because only an agent can resolve names and
+//! knows the schemas. The agent answers with the differences and the new set.
 //!
 //! One exchange has three steps:
 //!
@@ -9,8 +9,8 @@
 //! 2. The agent downloads the question with `FetchConfigs`.
 //! 3. The agent uploads the answer with `AnswerConfigs`, which wakes the waiting handler.
 //!
-//! Viewers get comparisons that no secret value enters (`Question::blind`), because even a verdict or a hash confirms a
-//! guess.
+//! Viewers get comparisons that no secret value enters (`Question::blind`), because even a verdict
+//! or a hash confirms a guess.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -103,7 +103,8 @@ fn internal(error: impl std::fmt::Display) -> Fault {
     Fault::new(Code::INTERNAL, error.to_string())
 }
 
-/// Identifies the subject of a sealed set, so that the set of one group cannot pass for that of another.
+/// Identifies the subject of a sealed set, so that the set of one group cannot pass for that of
+/// another.
 pub(super) fn sealing_context(group: &GroupName) -> String {
     format!("{group}/configurations")
 }
@@ -126,7 +127,8 @@ impl Api {
     /// Has an agent of the group answer the question.
     ///
     /// # Errors
-    /// `ADMIN_API_UNREACHABLE` when no node can answer, or the reason of the last node that was asked.
+    /// `ADMIN_API_UNREACHABLE` when no node can answer, or the reason of the last node that was
+    /// asked.
     pub(super) async fn ask_about_configs(
         &self,
         group: &GroupName,
@@ -178,7 +180,8 @@ impl Api {
         Err(last_error)
     }
 
-    /// Asks the other nodes too, because each has its own file. A node that does not answer checks before it writes.
+    /// Asks the other nodes too, because each has its own file. A node that does not answer checks
+    /// before it writes.
     async fn check_files(
         &self,
         nodes: Vec<NodeId>,

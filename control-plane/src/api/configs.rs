@@ -1,7 +1,7 @@
 //! The gRPC service for plugin configurations.
 //!
-//! The configurations that kctl manages in a group form a *set*. Each change stores a new set, sealed
-//! in the vault, and commits a numbered *revision* that refers to it.
+//! The configurations that kctl manages in a group form a *set*. Each change stores a new set,
+//! sealed in the vault, and commits a numbered *revision* that refers to it.
 //!
 //! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
 //! revision. [`undo`] builds the request that restores an earlier revision.

@@ -1,9 +1,9 @@
 //! Saves the plugin configurations (*entities*) that a removal deletes from Kong, and returns them
 //! when an abort or an undo re-creates them (I9: no entity is deleted before it is saved).
 //!
-//! The leader seals the entities of `SaveEntities` and stores them beside the artifacts, never in the log. Members
-//! fetch missing ones and delete unreferenced ones after an hour. `FetchEntities` answers only the present applier of
-//! an attach step.
+//! The leader seals the entities of `SaveEntities` and stores them beside the artifacts, never in
+//! the log. Members fetch missing ones and delete unreferenced ones after an hour. `FetchEntities`
+//! answers only the present applier of an attach step.
 
 use std::pin::Pin;
 
@@ -41,14 +41,15 @@ pub(super) fn bad_message(message: &str) -> Status {
     Fault::new(Code::BAD_MESSAGE, message).into()
 }
 
-/// Identifies the subject of saved entities, so that those of one plugin cannot pass for those of another.
+/// Identifies the subject of saved entities, so that those of one plugin cannot pass for those of
+/// another.
 fn sealing_context(operation: &Operation) -> String {
     format!("{}/{}", operation.group, operation.plugin)
 }
 
 impl Api {
-    /// Returns the operation if the asking node is its current applier, by grant, and the operation is at this kind of
-    /// work.
+    /// Returns the operation if the asking node is its current applier, by grant, and the operation
+    /// is at this kind of work.
     fn authorize_entity_work(
         &self,
         work: Option<pb::EntityWork>,

@@ -1,7 +1,8 @@
 //! Handles a person's interventions in an operation: pause, resume, promote, retry, excuse, abort.
 //!
 //! The leader *expands* a request by adding the operation's cursor and any new steps, and proposes
-//! the result. If the operation has moved in between, `apply` rejects it and the leader expands again.
+//! the result. If the operation has moved in between, `apply` rejects it and the leader expands
+//! again.
 
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
@@ -69,7 +70,8 @@ impl InterventionRequest {
         })
     }
 
-    /// Identifies the request and its verb, so that a retry is told apart from another request with the same id.
+    /// Identifies the request and its verb, so that a retry is told apart from another request with
+    /// the same id.
     fn body_hash(&self, request: &v1::StepInRequest) -> String {
         let verb = match self {
             Self::Pause => "pause".to_owned(),

@@ -63,8 +63,8 @@ impl Api {
             .collect()
     }
 
-    /// Has the agent upload a plugin that was found on the node, unless the catalogue has it, and waits for the
-    /// release.
+    /// Has the agent upload a plugin that was found on the node, unless the catalogue has it, and
+    /// waits for the release.
     async fn collect_plugin(&self, node: &str, plugin: &str) -> Result<v1::CollectResponse, Fault> {
         let node = request::parse_node(node)?;
         let plugin = request::parse_plugin(plugin)?;
@@ -180,7 +180,8 @@ impl Api {
     async fn wait_for_release(&self, digest: &Digest) -> Option<String> {
         let mut applied = self.consensus.watch_applied();
         loop {
-            // Mark before the check, so that a release that arrives in between still wakes the loop.
+            // Mark before the check, so that a release that arrives in between still wakes the
+            // loop.
             applied.mark_unchanged();
             if let Some(version) = self.release_version(digest) {
                 return Some(version);

@@ -150,8 +150,8 @@ impl OperationService for Api {
                     Err(api.not_leader().to_status(api.publisher.leader_url().as_deref()))?;
                 }
 
-                // Wait, then mark the watches, then read: a burst of changes yields one view, and no later change is
-                // lost.
+                // Wait, then mark the watches, then read: a burst of changes yields one view, and
+                // no later change is lost.
                 tokio::time::sleep(DEBOUNCE).await;
                 applied.mark_unchanged();
                 inventory.mark_unchanged();

@@ -158,8 +158,8 @@ impl Api {
         preview
     }
 
-    /// The configurations that refer to the operation's plugin. Asks nodes with an Admin API until one answers. If each
-    /// node has its own configuration, asks all of them.
+    /// The configurations that refer to the operation's plugin. Asks nodes with an Admin API until
+    /// one answers. If each node has its own configuration, asks all of them.
     ///
     /// # Errors
     /// The reason why no node could answer.

@@ -1,7 +1,7 @@
 //! Writes the note that tells the user what is left to do after an install.
 //!
-//! Kong's configuration can reach nodes that the install does not: other nodes on the same database,
-//! or data planes in another group. They too need the plugin before it is configured.
+//! Kong's configuration can reach nodes that the install does not: other nodes on the same
+//! database, or data planes in another group. They too need the plugin before it is configured.
 
 use std::collections::BTreeSet;
 

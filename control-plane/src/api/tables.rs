@@ -1,4 +1,5 @@
-//! Finds the tables that a plugin's migrations create in Kong's database. Neither Kong nor a removal drops them.
+//! Finds the tables that a plugin's migrations create in Kong's database. Neither Kong nor a
+//! removal drops them.
 
 use kctl_shared::digest::Digest;
 

@@ -1,7 +1,7 @@
 //! Decides on the undo of a plugin, and first clears away an operation that blocks it.
 //!
-//! Normally a running operation makes the plugin busy. While traffic shows harm to clients, the undo
-//! aborts that operation instead (I24: an undo that ends harm does not wait).
+//! Normally a running operation makes the plugin busy. While traffic shows harm to clients, the
+//! undo aborts that operation instead (I24: an undo that ends harm does not wait).
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ impl Api {
             .view(|sources| admission::obstacle_to_undo(sources, request))?
         {
             None => {}
-            // The abort has the undo's key, so that a retry of the undo does not go back one more revision.
+            // The abort has the undo's key, so that a retry of the undo does not go back one more
+            // revision.
             Some(Obstacle::Harmful(operation)) => {
                 self.abort_for_undo(&operation, key).await?;
                 return Ok(Decision::Known(operation));

@@ -1,7 +1,7 @@
 //! The gRPC service for artifacts: upload, import and download.
 //!
-//! The leader checks an upload against its header, and stores it on a majority of members. Only then
-//! does it commit the release, so that the loss of a minority cannot lose a release's files.
+//! The leader checks an upload against its header, and stores it on a majority of members. Only
+//! then does it commit the release, so that the loss of a minority cannot lose a release's files.
 
 use std::pin::Pin;
 

@@ -120,8 +120,8 @@ impl Artifacts {
             .map(|report| (report.validity, report.failure))
             .unwrap_or_default();
         pb::HoldingsResponse {
-            // Read the index first: the count of missing artifacts may then belong to a later index, but never to an
-            // earlier one.
+            // Read the index first: the count of missing artifacts may then belong to a later
+            // index, but never to an earlier one.
             applied_index: self.consensus.applied_index(),
             artifacts_missing: if count_missing == CountMissing::Yes {
                 self.store.count_missing(&self.consensus)

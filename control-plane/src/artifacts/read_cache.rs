@@ -1,5 +1,6 @@
-//! Cache for artifacts that are being sent to agents. When a release is announced, every agent wants the same bytes at
-//! once. Small ones are read from disk once and shared by all transfers. All go to a limited number of agents at a time.
+//! Cache for artifacts that are being sent to agents. When a release is announced, every agent
+//! wants the same bytes at once. Small ones are read from disk once and shared by all transfers.
+//! All go to a limited number of agents at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

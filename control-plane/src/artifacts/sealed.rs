@@ -37,7 +37,8 @@ pub(crate) fn sealed_with(bytes: &[u8]) -> Option<String> {
     Some(hex::encode(bytes.strip_prefix(MAGIC)?.get(..KEY_ID_LEN)?))
 }
 
-/// Seals `plaintext`. [`open`] needs the same `context`, so data of one plugin cannot pass for that of another.
+/// Seals `plaintext`. [`open`] needs the same `context`, so data of one plugin cannot pass for that
+/// of another.
 pub(crate) fn seal(key: &SealingKey, context: &str, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
     let nonce: [u8; NONCE_LEN] = rand::random();
     let payload = Payload {
@@ -52,7 +53,8 @@ pub(crate) fn seal(key: &SealingKey, context: &str, plaintext: &[u8]) -> Result<
 }
 
 /// # Errors
-/// `SEALING_KEY_WRONG` for another key, `ARTIFACT_STORE` if the bytes were changed or `context` differs.
+/// `SEALING_KEY_WRONG` for another key, `ARTIFACT_STORE` if the bytes were changed or `context`
+/// differs.
 pub(crate) fn open(key: &SealingKey, context: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
     let damaged = || {
         Fault::new(Code::ARTIFACT_STORE, "the saved configurations are damaged")

@@ -51,11 +51,12 @@ fn not_a_backup(path: &Path, cause: impl std::fmt::Display) -> Fault {
     .hint("use a file that kctl cluster backup wrote")
 }
 
-/// Reads the whole file and verifies every checksum. Calls `on_artifact` with each artifact that matches its digest. The
-/// backup as a whole is valid only if this function succeeds.
+/// Reads the whole file and verifies every checksum. Calls `on_artifact` with each artifact that
+/// matches its digest. The backup as a whole is valid only if this function succeeds.
 ///
 /// # Errors
-/// `BACKUP_NOT_FOUND`, `BACKUP_INVALID`, `BACKUP_FORMAT`, `BACKUP_DAMAGED`, and those of `on_artifact`.
+/// `BACKUP_NOT_FOUND`, `BACKUP_INVALID`, `BACKUP_FORMAT`, `BACKUP_DAMAGED`, and those of
+/// `on_artifact`.
 pub fn read(
     path: &Path,
     mut on_artifact: impl FnMut(&Digest, &Blob) -> Result<(), Fault>,
@@ -208,7 +209,8 @@ impl<'a> BackupReader<'a> {
         }
     }
 
-    /// Checks that the file had exactly the manifest's parts, and every artifact that the state names.
+    /// Checks that the file had exactly the manifest's parts, and every artifact that the state
+    /// names.
     fn finish(self, manifest: Manifest) -> Result<VerifiedBackup, Fault> {
         let path = self.path;
         if manifest.parts != self.parts {

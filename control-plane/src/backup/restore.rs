@@ -1,8 +1,9 @@
-//! Creates a new cluster from a backup: fills an empty data directory as if the member had applied the backup's state.
+//! Creates a new cluster from a backup: fills an empty data directory as if the member had applied
+//! the backup's state.
 //!
-//! Every member of the new cluster is restored from the same file with the same epoch. No cluster had that epoch
-//! before, so members and agents of the former cluster can be told apart. The new log starts far after the end of the
-//! former one, so that no grant is given twice.
+//! Every member of the new cluster is restored from the same file with the same epoch. No cluster
+//! had that epoch before, so members and agents of the former cluster can be told apart. The new
+//! log starts far after the end of the former one, so that no grant is given twice.
 //!
 //! The epoch is the time in seconds. Members and agents of different epochs reject each other.
 
@@ -24,8 +25,8 @@ use crate::raft::seed;
 use crate::state::members::MemberAddress;
 use crate::state::{LogStamp, restore_from_backup};
 
-/// Distance between the backup's last index and the start of the new log: more than the former cluster can have written
-/// since the backup.
+/// Distance between the backup's last index and the start of the new log: more than the former
+/// cluster can have written since the backup.
 const INDEX_GAP: u64 = 1_000_000_000;
 
 /// Configuration of the restored member.
@@ -55,8 +56,8 @@ pub struct RestoreSummary {
 /// Restores the backup in `file` into a new data directory.
 ///
 /// # Errors
-/// Those of [`read`]; `RESTORE_NOT_EMPTY`, `EPOCH_USED`, `RESTORE_FAILED`. An error leaves nothing in the data
-/// directory.
+/// Those of [`read`]; `RESTORE_NOT_EMPTY`, `EPOCH_USED`, `RESTORE_FAILED`. An error leaves nothing
+/// in the data directory.
 pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, Fault> {
     let dir = &options.data_dir;
     let io_fault = |e: io::Error| {
@@ -77,7 +78,8 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         .filter(|p| !p.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
     fs::create_dir_all(parent).map_err(io_fault)?;
-    // Write to a directory beside the final one and rename it, so that it appears complete or not at all.
+    // Write to a directory beside the final one and rename it, so that it appears complete or not
+    // at all.
     let staging_dir = tempfile::Builder::new()
         .prefix(".kctl-restore-")
         .tempdir_in(parent)
@@ -94,7 +96,8 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
     let epoch = choose_epoch(options.epoch, former_epoch)?;
 
     let index = backup.manifest.index + INDEX_GAP;
-    // Do not use this machine's clock: every member of the new cluster must start with the same state.
+    // Do not use this machine's clock: every member of the new cluster must start with the same
+    // state.
     let at = LogStamp {
         index,
         offset: 0,
@@ -108,7 +111,8 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         backup.manifest.index,
     );
 
-    // Sync the content before the rename, and the parent after it, so that a crash cannot expose a partial restore.
+    // Sync the content before the rename, and the parent after it, so that a crash cannot expose a
+    // partial restore.
     sync_dir(&artifacts).map_err(io_fault)?;
     seed(
         staging_dir.path(),

@@ -108,7 +108,8 @@ fn a_changed_or_truncated_backup_is_rejected() {
     for cut in (0..content_len).step_by(512) {
         assert_rejected(&bytes[..cut], &format!("cut at {cut}"));
     }
-    // Padding has no content, and owner and time in tar headers are ignored. Checksums cover everything that is read.
+    // Padding has no content, and owner and time in tar headers are ignored. Checksums cover
+    // everything that is read.
     for at in (0..content_len).step_by(97).filter(|at| bytes[*at] != 0) {
         let mut changed = bytes.clone();
         changed[at] ^= 0x01;

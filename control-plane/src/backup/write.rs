@@ -115,10 +115,12 @@ fn tar_entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
     Ok(out)
 }
 
-/// Streams the backup of a captured state. Fetches artifacts that this member lacks from other members.
+/// Streams the backup of a captured state. Fetches artifacts that this member lacks from other
+/// members.
 ///
 /// # Errors
-/// In the stream: `ARTIFACT_NOT_FOUND` if no reachable member has an artifact. A backup must contain all of them.
+/// In the stream: `ARTIFACT_NOT_FOUND` if no reachable member has an artifact. A backup must
+/// contain all of them.
 pub fn stream(
     snapshot: StateAtIndex,
     artifacts: Artifacts,

@@ -1,5 +1,5 @@
-//! Static files of the dashboard, embedded in the binary. Their names contain a hash of their content, so browsers can
-//! cache them without a time limit.
+//! Static files of the dashboard, embedded in the binary. Their names contain a hash of their
+//! content, so browsers can cache them without a time limit.
 
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -59,7 +59,8 @@ impl Assets {
         }
     }
 
-    /// Identifies the script and style of this build. A page from a build with another edition has to reload.
+    /// Identifies the script and style of this build. A page from a build with another edition has
+    /// to reload.
     pub fn edition(&self) -> String {
         format!("{} {}", self.script.name, self.style.name)
     }

@@ -1,7 +1,7 @@
 //! The value of the dashboard's cookie: a person's token, sealed with the cluster's key.
 //!
-//! Browsers send a cookie to every port of a host, so it must not be the token itself. Any member can open it, so a session
-//! survives restarts and load balancers.
+//! Browsers send a cookie to every port of a host, so it must not be the token itself. Any member
+//! can open it, so a session survives restarts and load balancers.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

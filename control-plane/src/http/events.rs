@@ -1,7 +1,7 @@
 //! Server-sent events: `/events`, and the streams that keep the dashboard's pages up to date.
 //!
-//! `/events` sends each change twice: `status` carries the JSON of `/api/v1/status`, `fragment` the HTML of the first page. A
-//! slow reader skips states and gets the newest one; nothing is queued.
+//! `/events` sends each change twice: `status` carries the JSON of `/api/v1/status`, `fragment` the
+//! HTML of the first page. A slow reader skips states and gets the newest one; nothing is queued.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use super::{HandlerState, fault_response};
 pub(super) const MAX_STREAMS: usize = 256;
 /// Changes closer together than this are sent as one.
 const DEBOUNCE: Duration = Duration::from_millis(100);
-/// Interval of heartbeats. They keep proxies from closing an idle stream, and let the page notice a dead one.
+/// Interval of heartbeats. They keep proxies from closing an idle stream, and let the page notice a
+/// dead one.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time until a browser reconnects after the stream broke.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! `/metrics`: the gauges of the newest view and the member's counters, in Prometheus' text format 0.0.4.
+//! `/metrics`: the gauges of the newest view and the member's counters, in Prometheus' text format
+//! 0.0.4.
 
 mod gauges;
 

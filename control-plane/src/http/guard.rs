@@ -1,7 +1,8 @@
 //! Protects browsers and their networks: sets security headers and checks `Host`.
 //!
-//! Reads need no password on loopback. A page of another site must not read them by pointing its own domain at
-//! 127.0.0.1 (DNS rebinding). In that case the browser still sends that domain in `Host`.
+//! Reads need no password on loopback. A page of another site must not read them by pointing its
+//! own domain at 127.0.0.1 (DNS rebinding). In that case the browser still sends that domain in
+//! `Host`.
 
 use std::net::SocketAddr;
 
@@ -16,7 +17,8 @@ use kctl_shared::fault::Fault;
 
 use super::{Context, fault_response};
 
-/// Allows no inline code and nothing from other hosts, so that injected markup cannot run even if escaping fails.
+/// Allows no inline code and nothing from other hosts, so that injected markup cannot run even if
+/// escaping fails.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
                    base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
@@ -46,8 +48,9 @@ pub(super) async fn add_security_headers(mut response: Response) -> Response {
     response
 }
 
-/// Host names that a listener accepts. On loopback: the loopback names, and the member's `own_names`, which a local proxy passes on.
-/// Otherwise all (`None`), because the member cannot know under which names a network reaches it.
+/// Host names that a listener accepts. On loopback: the loopback names, and the member's
+/// `own_names`, which a local proxy passes on. Otherwise all (`None`), because the member cannot
+/// know under which names a network reaches it.
 pub fn hosts_for(
     listen: SocketAddr,
     own_names: impl IntoIterator<Item = String>,
@@ -84,7 +87,8 @@ pub(super) async fn check_host(State(shared): Context, request: Request, next: N
     next.run(request).await
 }
 
-/// The host that the request names, without port. `None` if it names none, several or an invalid one.
+/// The host that the request names, without port. `None` if it names none, several or an invalid
+/// one.
 fn requested_host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     if let Some(host) = uri.host() {
         return Some(host.to_owned());

@@ -1,4 +1,5 @@
-//! Serves HTTP on the connections of an `Acceptor`. `axum::serve` has no limits for the head of a request.
+//! Serves HTTP on the connections of an `Acceptor`. `axum::serve` has no limits for the head of a
+//! request.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,9 +15,11 @@ use tonic::codegen::Service as _;
 
 use crate::access::{AcceptedConnection, Acceptor};
 
-/// Largest head of a request, as in nginx. Every connection without credentials can occupy this much.
+/// Largest head of a request, as in nginx. Every connection without credentials can occupy this
+/// much.
 const MAX_HEAD_BYTES: usize = 32 << 10;
-/// Time limit for the head of the next request. It is longer than load balancers keep an idle connection.
+/// Time limit for the head of the next request. It is longer than load balancers keep an idle
+/// connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Runs until `shutdown`, and then finishes the requests that have begun.

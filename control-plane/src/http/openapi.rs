@@ -1,4 +1,5 @@
-//! `/api/v1/openapi.json`: the OpenAPI 3.1 document, made from the protobuf descriptors and the access table.
+//! `/api/v1/openapi.json`: the OpenAPI 3.1 document, made from the protobuf descriptors and the
+//! access table.
 
 mod comments;
 mod reads;

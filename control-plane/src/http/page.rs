@@ -1,11 +1,12 @@
-//! The dashboard. Every page has an address and is complete without JavaScript. With `?live`, the same address streams the page's
-//! main part after every change, so the script only has to insert it.
+//! The dashboard. Every page has an address and is complete without JavaScript. With `?live`, the
+//! same address streams the page's main part after every change, so the script only has to insert
+//! it.
 //!
-//! Each module here prepares one page, or one part of several, for its template. Templates contain no decisions. No page grows
-//! with the number of nodes.
+//! Each module here prepares one page, or one part of several, for its template. Templates contain
+//! no decisions. No page grows with the number of nodes.
 //!
-//! A page's `render` turns a [`PageRequest`] into [`Content`]. This file wraps that in the common frame,
-//! or streams it. Many imports of the modules are used only by their askama templates.
+//! A page's `render` turns a [`PageRequest`] into [`Content`]. This file wraps that in the common
+//! frame, or streams it. Many imports of the modules are used only by their askama templates.
 
 mod action;
 mod advice;
@@ -54,7 +55,8 @@ use super::session::status_of;
 use super::viewer::Viewer;
 use super::{HandlerState, events};
 
-/// A live page is rendered again after this time at the latest, for what it shows besides the status.
+/// A live page is rendered again after this time at the latest, for what it shows besides the
+/// status.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The entries of the navigation: name and address.
 const SECTIONS: [(&str, &str); 7] = [

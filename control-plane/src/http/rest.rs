@@ -1,7 +1,7 @@
 //! The `GET` routes of `/api/v1`: messages of the gRPC API as JSON, from the view of this member.
 //!
-//! Lists are objects with one field, like the gRPC answers. Something that does not exist is a 404 with code and
-//! message.
+//! Lists are objects with one field, like the gRPC answers. Something that does not exist is a 404
+//! with code and message.
 
 use std::sync::Arc;
 
@@ -155,7 +155,8 @@ async fn history(
 async fn operations(State(shared): Context, Query(query): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
     let mut operations = view.operations.clone();
-    // The view and the state are read at different moments: an operation that just ended may be in both.
+    // The view and the state are read at different moments: an operation that just ended may be in
+    // both.
     let ended = shared
         .state
         .reads
@@ -167,7 +168,8 @@ async fn operations(State(shared): Context, Query(query): Query<GroupQuery>) -> 
     Json(ListOperationsResponse { operations }).into_response()
 }
 
-/// Audit records that this member has. `?plugin=` and `?operation=` filter them, `?since_ms=` limits their age.
+/// Audit records that this member has. `?plugin=` and `?operation=` filter them, `?since_ms=`
+/// limits their age.
 async fn audit(State(shared): Context, Query(query): Query<AuditQuery>) -> Response {
     let AuditQuery {
         plugin,

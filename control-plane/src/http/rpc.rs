@@ -1,7 +1,8 @@
-//! `POST /api/v1/SERVICE/METHOD`: every method of `kctl.v1`, transcoded from and to JSON by its descriptor.
+//! `POST /api/v1/SERVICE/METHOD`: every method of `kctl.v1`, transcoded from and to JSON by its
+//! descriptor.
 //!
-//! The call goes to this member's gRPC services in the same process. So the method's row in the access table decides, and a
-//! follower forwards the call to the leader.
+//! The call goes to this member's gRPC services in the same process. So the method's row in the
+//! access table decides, and a follower forwards the call to the leader.
 
 mod codec;
 pub(super) mod json;
@@ -55,7 +56,8 @@ async fn transcode(
     reject_browsers(request.headers())?;
     let credentials = Credentials::from_request(&request);
 
-    // The gRPC service decides again. This check keeps a caller without the right from making the member read a large body.
+    // The gRPC service decides again. This check keeps a caller without the right from making the
+    // member read a large body.
     let (limit, permit) = admit(state, method, &credentials).await?;
     let mut messages = request::read(method, request, limit).await?;
     drop(permit);
@@ -72,8 +74,9 @@ async fn transcode(
     Ok(response)
 }
 
-/// Browsers send `Origin` with every POST, and a page cannot suppress it. Without this check, any site could change a cluster
-/// that needs no credentials. An origin that equals `Host` proves nothing, because of DNS rebinding.
+/// Browsers send `Origin` with every POST, and a page cannot suppress it. Without this check, any
+/// site could change a cluster that needs no credentials. An origin that equals `Host` proves
+/// nothing, because of DNS rebinding.
 fn reject_browsers(headers: &HeaderMap) -> Result<(), Fault> {
     if !headers.contains_key(header::ORIGIN) {
         return Ok(());
@@ -148,7 +151,8 @@ async fn call_grpc(
         .parse()
         .map_err(|_| Status::internal("invalid method name"))?;
 
-    // The services are always ready. On the wire, every kind of call is a stream in both directions.
+    // The services are always ready. On the wire, every kind of call is a stream in both
+    // directions.
     let mut client =
         tonic::client::Grpc::new(state.grpc.clone()).max_decoding_message_size(MAX_MESSAGE);
     let responses = client

@@ -2,7 +2,8 @@
 //!
 //! Scripts send `Authorization: Bearer TOKEN`. A browser sends a session cookie, which only the
 //! dashboard's routes accept. Scripts of the page cannot read it, and other sites cannot make the
-//! browser send it. Every form also carries a CSRF token that is derived from it, in the field `form`.
+//! browser send it. Every form also carries a CSRF token that is derived from it, in the field
+//! `form`.
 
 use askama::Template;
 use axum::Form;

@@ -17,7 +17,8 @@ use crate::vault::Vault;
 const CHANGING_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Runs until it is dropped. While this member does not lead, it is idle and `holdings_sender` is empty.
+/// Runs until it is dropped. While this member does not lead, it is idle and `holdings_sender` is
+/// empty.
 pub async fn run(
     consensus: Consensus,
     artifacts: Artifacts,

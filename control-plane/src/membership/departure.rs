@@ -1,8 +1,9 @@
-//! Detects that this member was removed from the cluster, and stops it. Otherwise it would ask for votes forever.
+//! Detects that this member was removed from the cluster, and stops it. Otherwise it would ask for
+//! votes forever.
 //!
-//! A removed member may never receive the entry that removes it, and may still trust its former leader. So a member
-//! that does not lead and has applied nothing new for a while asks the other members. Their answer is final, because a
-//! removed id is never used again.
+//! A removed member may never receive the entry that removes it, and may still trust its former
+//! leader. So a member that does not lead and has applied nothing new for a while asks the other
+//! members. Their answer is final, because a removed id is never used again.
 
 use std::time::Duration;
 

@@ -19,8 +19,9 @@ const PERMANENT_REJECTIONS: &[Code] = &[
     Code::SEALING_KEY_WRONG,
 ];
 
-/// Asks until this member belongs to a cluster, and then idles. `own_url` is its own gRPC URL, `members` are those of
-/// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
+/// Asks until this member belongs to a cluster, and then idles. `own_url` is its own gRPC URL,
+/// `members` are those of the members to ask. Without any, it waits until a person runs
+/// `kctl cluster join`.
 ///
 /// # Errors
 /// A rejection with a code in `PERMANENT_REJECTIONS`.

@@ -1,7 +1,9 @@
-//! Raises the cluster's feature level when all members support it, and holds back commands that need more.
+//! Raises the cluster's feature level when all members support it, and holds back commands that
+//! need more.
 //!
-//! Members report their level when the leader asks for their holdings. The cluster's level is also the first byte of a
-//! snapshot, and a file in the data directory. Agents get specs cut to their own level.
+//! Members report their level when the leader asks for their holdings. The cluster's level is also
+//! the first byte of a snapshot, and a file in the data directory. Agents get specs cut to their
+//! own level.
 
 use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
@@ -23,7 +25,8 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// Returns once the leader may propose a command of the level `needed`. A new cluster gets its level before its first command.
+    /// Returns once the leader may propose a command of the level `needed`. A new cluster gets its
+    /// level before its first command.
     ///
     /// # Errors
     /// `FEATURE_LEVEL`, with the member that is in the way; `NO_QUORUM`.
@@ -52,7 +55,8 @@ impl Levels {
 /// `NO_QUORUM`.
 pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) -> Result<(), Fault> {
     let reachable_level = || consensus.with_state(|state| next_level(state, holdings));
-    // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a member.
+    // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a
+    // member.
     if reachable_level().is_none() || consensus.ensure_linearizable().await.is_err() {
         return Ok(());
     }

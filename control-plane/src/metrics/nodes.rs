@@ -1,7 +1,8 @@
 //! Adds up the reloads and plugin errors that agents count, by group.
 //!
-//! A plain sum would fall whenever an agent restarts, a node goes or the leader changes, and Prometheus would count all that
-//! remains again. So only the growth between two reports of the same node is added.
+//! A plain sum would fall whenever an agent restarts, a node goes or the leader changes, and
+//! Prometheus would count all that remains again. So only the growth between two reports of the
+//! same node is added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,8 @@ fn plugin_labels(group: &str, plugin: &str) -> Labels {
 #[derive(Debug, Default)]
 struct LastCounts {
     reloads: u64,
-    /// By plugin and version. A version stays after an upgrade, because a rollback shows its errors again.
+    /// By plugin and version. A version stays after an upgrade, because a rollback shows its errors
+    /// again.
     errors: BTreeMap<(String, String), u64>,
 }
 
@@ -167,13 +169,14 @@ impl Tally {
     }
 }
 
-/// Whether the node's counts are current. An agent that has just connected has a blank report, and a member that leads again
-/// may still have reports from its former term.
+/// Whether the node's counts are current. An agent that has just connected has a blank report, and
+/// a member that leads again may still have reports from its former term.
 fn is_reporting(node: &NodeView) -> bool {
     node.observed_generation > 0 && node.last_seen.is_none()
 }
 
-/// Stores `current`, and returns by how much it exceeds the former count. A count falls when its agent restarts.
+/// Stores `current`, and returns by how much it exceeds the former count. A count falls when its
+/// agent restarts.
 fn record_growth(last: &mut u64, current: u64) -> u64 {
     current.saturating_sub(std::mem::replace(last, current))
 }

@@ -1,5 +1,6 @@
-//! The commands of one log entry. They are encoded once, when they are proposed: every member's log and every stream to
-//! a peer carries the same bytes. The decoded commands are kept beside them until they are applied, which happens once.
+//! The commands of one log entry. They are encoded once, when they are proposed: every member's log
+//! and every stream to a peer carries the same bytes. The decoded commands are kept beside them
+//! until they are applied, which happens once.
 
 use std::fmt;
 use std::io;
@@ -164,7 +165,8 @@ mod tests {
         let sent: CommandBatch = decode(&encode(&batch).unwrap()).unwrap();
         assert_eq!(sent, batch);
         assert_eq!(sent.to_string(), "2 commands");
-        // More than once: a member may apply an entry again if it crashed before storing that it had applied it.
+        // More than once: a member may apply an entry again if it crashed before storing that it
+        // had applied it.
         for batch in [&batch, &sent, &sent.clone()] {
             assert_eq!(batch.take().unwrap(), commands());
         }

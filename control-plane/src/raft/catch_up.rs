@@ -69,8 +69,9 @@ fn shutting_down() -> Fault {
 }
 
 impl Consensus {
-    /// Returns when [`Self::with_state`] shows every write that was acknowledged before this call. Unlike
-    /// [`Self::linearizable`], it works on every member, and waits for as long as there is no leader. Cancel-safe.
+    /// Returns when [`Self::with_state`] shows every write that was acknowledged before this call.
+    /// Unlike [`Self::linearizable`], it works on every member, and waits for as long as there is
+    /// no leader. Cancel-safe.
     pub async fn catch_up(&self) -> Result<(), Fault> {
         let index = loop {
             match self.catch_up.rounds.wait_for_read_index().await {

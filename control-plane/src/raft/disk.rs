@@ -1,9 +1,9 @@
-//! A reliable sled database: records have checksums, writes reach the disk before they are acknowledged, and every kind
-//! of damage is the same error, `STORE_CORRUPT`.
+//! A reliable sled database: records have checksums, writes reach the disk before they are
+//! acknowledged, and every kind of damage is the same error, `STORE_CORRUPT`.
 //!
-//! `sled::Db::flush` does not fsync: after a power cut, acknowledged writes may be missing or the store may not open.
-//! So every durable write is a batch, a flush and an fdatasync of sled's `db` file. The directory is synced once after
-//! opening.
+//! `sled::Db::flush` does not fsync: after a power cut, acknowledged writes may be missing or the
+//! store may not open. So every durable write is a batch, a flush and an fdatasync of sled's `db`
+//! file. The directory is synced once after opening.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -26,17 +26,19 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// Time limit for sled to release a store that was closed.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Larger records are split. Otherwise sled keeps them in separate files, which are synced one by one.
+/// Larger records are split. Otherwise sled keeps them in separate files, which are synced one by
+/// one.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// The port through which log and snapshots are written. Tests can replace it with an unreliable disk.
+/// The port through which log and snapshots are written. Tests can replace it with an unreliable
+/// disk.
 pub trait Disk: Send + Sync + 'static {
     /// Applies the changes in order; returns once they are on disk.
     fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()>;
     /// All records whose key starts with `prefix`, in key order. Verifies their checksums.
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>>;
-    /// Duration of a write to the log in a simulation, where a task waits for it. `None`: a thread waits for the real
-    /// disk.
+    /// Duration of a write to the log in a simulation, where a task waits for it. `None`: a thread
+    /// waits for the real disk.
     fn simulated_latency(&self) -> Option<Duration> {
         None
     }
@@ -168,8 +170,8 @@ impl SledDisk {
         Ok(disk)
     }
 
-    /// Syncs the separate files of large values. sled writes a large value, or a page that became large, to such a file
-    /// and never syncs it.
+    /// Syncs the separate files of large values. sled writes a large value, or a page that became
+    /// large, to such a file and never syncs it.
     fn sync_blobs(&self) -> io::Result<()> {
         let dir = self.path.join("blobs");
         let mut synced = self

@@ -1,8 +1,9 @@
-//! Replaces a leader immediately if its process has ended, instead of waiting for its lease to expire.
+//! Replaces a leader immediately if its process has ended, instead of waiting for its lease to
+//! expire.
 //!
-//! When a follower loses its stream of entries, it dials the leader. If the leader's machine refuses the connection,
-//! the leader's process has ended, and the follower takes over as in a planned transfer. A leader that is only silent
-//! keeps its lease: it may be busy or cut off.
+//! When a follower loses its stream of entries, it dials the leader. If the leader's machine
+//! refuses the connection, the leader's process has ended, and the follower takes over as in a
+//! planned transfer. A leader that is only silent keeps its lease: it may be busy or cut off.
 
 use std::sync::Arc;
 use std::time::Duration;

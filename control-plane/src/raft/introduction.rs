@@ -20,7 +20,8 @@ use super::network::Network;
 use super::roster::{StoreIds, UNNAMED};
 use super::types::{MemberAddress, TypeConfig};
 
-/// How long a new founder waits for all others before a majority is enough. Only the slowest founder may know its former store.
+/// How long a new founder waits for all others before a majority is enough. Only the slowest
+/// founder may know its former store.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(3);
 /// Pause between a new founder's attempts.
 const RETRY: Duration = Duration::from_millis(100);
@@ -35,8 +36,8 @@ pub(super) struct Introduction {
 }
 
 impl Introduction {
-    /// Writes the first entry of a cluster with these founders, and lets this member take part. With no founders, it only does
-    /// the latter.
+    /// Writes the first entry of a cluster with these founders, and lets this member take part.
+    /// With no founders, it only does the latter.
     ///
     /// # Errors
     /// `STORE_WRITE_FAILED`, `INTERNAL`.
@@ -57,7 +58,8 @@ impl Introduction {
         Ok(())
     }
 
-    /// Founds the cluster if this member does not take part yet, then spreads the roster. Runs until the member ends.
+    /// Founds the cluster if this member does not take part yet, then spreads the roster. Runs
+    /// until the member ends.
     pub(super) async fn run(self, founders: Members) {
         let roster = &self.network.roster;
         if roster.is_pending() {
@@ -83,7 +85,8 @@ impl Introduction {
         self.take_part(founders).await
     }
 
-    /// Exchanges rosters until all founders answer, or after `wait_for_all` a majority that includes this one.
+    /// Exchanges rosters until all founders answer, or after `wait_for_all` a majority that
+    /// includes this one.
     async fn ask_majority(&self, founders: &Members, wait_for_all: Duration) -> Result<(), Fault> {
         let roster = &self.network.roster;
         let own_id = roster.member;

@@ -1,10 +1,12 @@
-//! The log's disk: a journal in front of sled. A write that a caller waits for costs one write and one fdatasync.
+//! The log's disk: a journal in front of sled. A write that a caller waits for costs one write and
+//! one fdatasync.
 //!
-//! sled alone is slower: it hands each flush to another thread, waits for the disk, and grows its file, so that the
-//! following fdatasync also writes the file system's metadata. The journal is a file of fixed size that was filled
-//! once, so records only overwrite existing bytes. It has two halves. When one is full, records go to the other one,
-//! and a thread writes the net result of the full half to sled in one durable write. A record that was put and deleted
-//! meanwhile never reaches sled.
+//! sled alone is slower: it hands each flush to another thread, waits for the disk, and grows its
+//! file, so that the following fdatasync also writes the file system's metadata. The journal is a
+//! file of fixed size that was filled once, so records only overwrite existing bytes. It has two
+//! halves. When one is full, records go to the other one, and a thread writes the net result of the
+//! full half to sled in one durable write. A record that was put and deleted meanwhile never
+//! reaches sled.
 //!
 //! The halves are reused. The records of one use are a *pass*; passes are numbered consecutively.
 //! Writing a pass to sled is a *checkpoint*. sled stores the number of the oldest pass that it
@@ -28,11 +30,11 @@ mod format;
 
 use checkpointer::Checkpointer;
 
-/// Bytes of each half: room for thousands of entries with one small command each. Both are read in full when a member
-/// starts.
+/// Bytes of each half: room for thousands of entries with one small command each. Both are read in
+/// full when a member starts.
 const HALF_BYTES: usize = 4 << 20;
-/// Key under which sled stores the number of the oldest pass that it lacks. Versions of kctl without a journal reject a
-/// store with this key.
+/// Key under which sled stores the number of the oldest pass that it lacks. Versions of kctl
+/// without a journal reject a store with this key.
 const PASS_KEY: &[u8] = b"m/journal";
 
 /// The net result of records; `None`: deleted.
@@ -145,7 +147,8 @@ impl Journal {
         self.sled.write(head.start_next_pass())
     }
 
-    /// Like [`Self::checkpoint`], but in the background. It first waits until the half for the next records is free.
+    /// Like [`Self::checkpoint`], but in the background. It first waits until the half for the next
+    /// records is free.
     fn checkpoint_in_background(&self, head: &mut JournalHead) -> io::Result<()> {
         self.checkpointer.wait_until_idle()?;
         self.checkpointer.begin(head.start_next_pass())
@@ -330,7 +333,8 @@ mod tests {
         }
     }
 
-    /// Simulates a power cut before sled stored the journal's records: sled's older files with the newer journal.
+    /// Simulates a power cut before sled stored the journal's records: sled's older files with the
+    /// newer journal.
     #[test]
     fn two_passes_missing_in_sled_are_read_and_damage_between_them_is_an_error() {
         let temp = tempfile::tempdir().unwrap();

@@ -1,8 +1,10 @@
-//! The log and the vote. Readers use a copy in memory; one thread writes all changes to disk in order.
+//! The log and the vote. Readers use a copy in memory; one thread writes all changes to disk in
+//! order.
 //!
-//! The thread combines all queued requests into one durable write, then runs their callbacks. New requests queue up
-//! during the fsync and form the next group. Log and vote keep their order. A failed write ends the process: after a
-//! failed fsync the content of the disk is unknown, and a retry would only hide that.
+//! The thread combines all queued requests into one durable write, then runs their callbacks. New
+//! requests queue up during the fsync and form the next group. Log and vote keep their order. A
+//! failed write ends the process: after a failed fsync the content of the disk is unknown, and a
+//! retry would only hide that.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -31,7 +33,8 @@ const COMMITTED_KEY: &[u8] = b"m/committed";
 
 /// Most requests in one durable write.
 const MAX_GROUP_SIZE: usize = 1_024;
-/// How long the log must be idle before the commit index is written. An earlier write would delay proposals.
+/// How long the log must be idle before the commit index is written. An earlier write would delay
+/// proposals.
 const IDLE_TIME: Duration = Duration::from_millis(50);
 /// `EX_SOFTWARE` of sysexits.h.
 const EXIT_WRITE_FAILED: i32 = 70;
@@ -105,8 +108,8 @@ impl LogStore {
         memory.entries.is_empty() && memory.vote.is_none() && memory.purged.is_none()
     }
 
-    /// Writes the commit index whenever the log has come to rest. A member that restarts alone then still has the last
-    /// committed plugins for new nodes.
+    /// Writes the commit index whenever the log has come to rest. A member that restarts alone then
+    /// still has the last committed plugins for new nodes.
     pub(super) async fn flush_commit_index_when_idle(self, mut applied: watch::Receiver<u64>) {
         while applied.changed().await.is_ok() {
             // Wait until nothing was applied for a while.
@@ -213,8 +216,8 @@ impl WriteGroup {
             self.changes.extend(more);
             self.waiting.push(waiter);
         }
-        // Writes without a waiting caller are batched with the next durable write; a separate sync would delay that
-        // one.
+        // Writes without a waiting caller are batched with the next durable write; a separate sync
+        // would delay that one.
         self.waiting
             .retain(|waiter| !matches!(waiter, WriteWaiter::Nobody));
         !self.waiting.is_empty() || self.changes.len() >= MAX_GROUP_SIZE
@@ -285,7 +288,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let Some(committed) = committed else {
             return Ok(());
         };
-        // Raft does not need it, so it is batched with the next durable write; see also `flush_commit_index_when_idle`.
+        // Raft does not need it, so it is batched with the next durable write; see also
+        // `flush_commit_index_when_idle`.
         let change = DiskWrite::Put(COMMITTED_KEY.to_vec(), encode(&committed)?);
         self.submit(vec![change], WriteWaiter::Nobody)
     }

@@ -1,7 +1,7 @@
 //! The state machine: applies committed entries to the replicated state and writes snapshots of it.
 //!
-//! The state is in memory. The disk has only the newest snapshot. After a restart, the entries behind it are applied
-//! again, so the log may be purged only up to a synced snapshot.
+//! The state is in memory. The disk has only the newest snapshot. After a restart, the entries
+//! behind it are applied again, so the log may be purged only up to a synced snapshot.
 //!
 //! The disk has two *slots* for a snapshot's body, and a *head* record that names the valid one. A
 //! new snapshot goes into the other slot, so a crash always leaves a complete one.
@@ -118,13 +118,15 @@ impl Machine {
 pub(super) struct StateMachine {
     machine: Arc<RwLock<Machine>>,
     disk: Arc<dyn Disk>,
-    /// Held while a snapshot is written or read, because building, receiving and sending one may overlap.
+    /// Held while a snapshot is written or read, because building, receiving and sending one may
+    /// overlap.
     snapshot: Arc<Mutex<()>>,
     applied: watch::Sender<u64>,
     agent_updates: watch::Sender<AgentUpdates>,
 }
 
-/// Changes that may concern agents. Not every entry does, and there are thousands of agents to wake.
+/// Changes that may concern agents. Not every entry does, and there are thousands of agents to
+/// wake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentUpdates {
     /// Index of the last entry that may have changed the spec of an existing node.
@@ -168,7 +170,8 @@ impl AgentUpdates {
     }
 }
 
-/// A cheap summary of the state that agents are sent. A command that leaves it unchanged wakes no session.
+/// A cheap summary of the state that agents are sent. A command that leaves it unchanged wakes no
+/// session.
 #[derive(PartialEq)]
 struct AgentInputs {
     generation: u64,
@@ -186,8 +189,8 @@ impl AgentInputs {
     }
 }
 
-/// Reads the epoch of a machine without keeping the machine or its disk open, because a connection may outlive the
-/// member.
+/// Reads the epoch of a machine without keeping the machine or its disk open, because a connection
+/// may outlive the member.
 #[derive(Clone)]
 pub(super) struct EpochReader(Weak<RwLock<Machine>>);
 
@@ -434,7 +437,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        // The copy shares most of its data with the original, and no lock is held while it is encoded and written.
+        // The copy shares most of its data with the original, and no lock is held while it is
+        // encoded and written.
         let (meta, state) = {
             let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
             let meta = SnapshotMeta {

@@ -1,4 +1,5 @@
-//! Changes the consensus configuration, one change at a time. [`crate::membership`] decides which change is due.
+//! Changes the consensus configuration, one change at a time. [`crate::membership`] decides which
+//! change is due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,8 @@ impl Consensus {
     /// Adds a member as a learner: it receives the log but does not vote.
     ///
     /// # Errors
-    /// `MEMBERSHIP_CHANGE` if the change was not committed: not the leader, no quorum, or another change in progress.
+    /// `MEMBERSHIP_CHANGE` if the change was not committed: not the leader, no quorum, or another
+    /// change in progress.
     pub async fn add_learner(&self, id: u64, address: MemberAddress) -> Result<(), Fault> {
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, address)])))
             .await
@@ -77,8 +79,8 @@ impl Consensus {
         self.members().is_empty() && !self.roster.is_pending()
     }
 
-    /// Returns once this member may not take part, with the fault with which it must end: `MEMBER_ID_REUSED` if it has lost
-    /// the store that the other members know. Cancel-safe.
+    /// Returns once this member may not take part, with the fault with which it must end:
+    /// `MEMBER_ID_REUSED` if it has lost the store that the other members know. Cancel-safe.
     pub async fn wait_until_rejected(&self) -> Fault {
         self.roster.wait_until_ended().await
     }

@@ -35,7 +35,8 @@ use super::wire;
 const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 /// Largest message with entries. Entries are small, see `max_payload_entries`.
 pub(super) const MAX_MESSAGE: usize = 64 * 1024 * 1024;
-/// Timeouts between members: after a partition heals, a dead connection is detected and replaced within two seconds.
+/// Timeouts between members: after a partition heals, a dead connection is detected and replaced
+/// within two seconds.
 pub(crate) const PEER_TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(1),
     keepalive: Duration::from_secs(1),
@@ -152,7 +153,8 @@ impl Peer {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload)
                 .map(Some)
                 .map_err(unreadable),
-            // An older member answers `Unimplemented` and quotes the kind of message. Other gRPC servers do not quote it.
+            // An older member answers `Unimplemented` and quotes the kind of message. Other gRPC
+            // servers do not quote it.
             Ok(Err(status))
                 if status.code() == tonic::Code::Unimplemented
                     && status.message().contains(kind.as_str()) =>
@@ -216,8 +218,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let template = self.envelope(MessageKind::Append, Vec::new());
             match append::send(client, template, input, option.hard_ttl()).await {
                 Err(status) => {
-                    // The library pauses only inside the stream of requests. Without a connection nothing reads that
-                    // stream, so pause here.
+                    // The library pauses only inside the stream of requests. Without a connection
+                    // nothing reads that stream, so pause here.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                     Err(unreachable(status))
                 }

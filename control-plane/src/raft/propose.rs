@@ -1,5 +1,5 @@
-//! Combines the commands of concurrent callers into shared log entries. The next entry fills while a majority writes
-//! the current ones to disk.
+//! Combines the commands of concurrent callers into shared log entries. The next entry fills while
+//! a majority writes the current ones to disk.
 
 use std::sync::Arc;
 

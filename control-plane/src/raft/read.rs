@@ -25,7 +25,8 @@ pub(super) struct ReadBarrier {
 }
 
 impl ReadBarrier {
-    /// For a leader: each round confirms that it leads, and waits until it has applied what is committed.
+    /// For a leader: each round confirms that it leads, and waits until it has applied what is
+    /// committed.
     pub(super) fn for_leader(raft: Raft<TypeConfig, StateMachine>, machine: &StateMachine) -> Self {
         let applied = machine.watch_applied();
         Self::start(Duration::ZERO, move || {

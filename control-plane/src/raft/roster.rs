@@ -1,10 +1,12 @@
-//! Detects a member that returns under its old id with another store. It has forgotten its votes and entries, so Raft is
-//! not safe with it (I18).
+//! Detects a member that returns under its old id with another store. It has forgotten its votes
+//! and entries, so Raft is not safe with it (I18).
 //!
-//! Each store has a random id. The *roster* has the first store id that this member learned for each member, and every
-//! message names the stores that its sender expects at both ends. [`super::introduction`] spreads the roster.
+//! Each store has a random id. The *roster* has the first store id that this member learned for
+//! each member, and every message names the stores that its sender expects at both ends.
+//! [`super::introduction`] spreads the roster.
 //!
-//! The roster is not replicated state: a founder must be in it before there is a log, and older builds ignore it.
+//! The roster is not replicated state: a founder must be in it before there is a log, and older
+//! builds ignore it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +34,8 @@ struct RosterRecord {
     /// The id of this store.
     own: u64,
     known: StoreIds,
-    /// The member never starts on this store again, not even while the members that rejected it are down.
+    /// The member never starts on this store again, not even while the members that rejected it are
+    /// down.
     rejected: bool,
 }
 
@@ -157,7 +160,8 @@ impl Roster {
     /// # Errors
     /// `MEMBER_ID_REUSED`.
     pub(super) fn check_own(&self, expected: u64) -> Result<(), Fault> {
-        // A store that has an id counts as unnamed if others first met it while an older build ran on it.
+        // A store that has an id counts as unnamed if others first met it while an older build ran
+        // on it.
         let is_known_as_unnamed = expected == UNNAMED && !self.is_new;
         if expected == self.record().own || is_known_as_unnamed {
             return Ok(());
@@ -180,7 +184,8 @@ impl Roster {
 
     /// Ends this member's part in the cluster. Returns the fault with which it must end.
     pub(super) fn reject(&self) -> Fault {
-        // A store with a log is not marked: the objection may come from a forgotten member of a former cluster.
+        // A store with a log is not marked: the objection may come from a forgotten member of a
+        // former cluster.
         if let Err(fault) = self.update(|record| record.rejected = self.is_new) {
             tracing::warn!(%fault, "cannot record that this member was rejected");
         }

@@ -1,4 +1,5 @@
-//! Creates the store of a member that starts with a given state, as if it had received it in a snapshot.
+//! Creates the store of a member that starts with a given state, as if it had received it in a
+//! snapshot.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +16,8 @@ use super::machine::StateMachine;
 use super::types::{LogId, MemberAddress, SnapshotMeta, StoredMembership, Vote};
 use crate::state::ClusterState;
 
-/// Elections start after this term. All members must be seeded with the same term, or their logs would differ.
+/// Elections start after this term. All members must be seeded with the same term, or their logs
+/// would differ.
 const TERM: u64 = 1;
 
 fn seeding_fault(error: impl std::fmt::Display) -> Fault {

@@ -37,8 +37,8 @@ pub struct RaftRpc {
     pub(super) roster: Arc<Roster>,
     /// Notified when a stream of entries breaks.
     pub(super) stream_ended: Arc<Notify>,
-    /// Cancelled when the member shuts down. Otherwise a stream of entries would keep its stores open until the leader
-    /// sends something.
+    /// Cancelled when the member shuts down. Otherwise a stream of entries would keep its stores
+    /// open until the leader sends something.
     pub(super) shutdown: CancellationToken,
 }
 
@@ -90,8 +90,8 @@ impl RaftRpc {
         Ok(request.into_openraft(own_vote))
     }
 
-    /// Rejects messages from another cluster. A cluster that was restored from a backup may have the same addresses as
-    /// the original one.
+    /// Rejects messages from another cluster. A cluster that was restored from a backup may have
+    /// the same addresses as the original one.
     fn check_epoch(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         let sender_epoch = envelope.epoch;
         let own_epoch = self.epoch.get();

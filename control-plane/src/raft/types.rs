@@ -32,7 +32,8 @@ pub(super) type StoredMembership = openraft::type_config::alias::StoredMembershi
 pub(super) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Vec<u8>>;
 
-/// Rejects an entry that raises the feature level above that of this build. Entries of the new level follow it.
+/// Rejects an entry that raises the feature level above that of this build. Entries of the new
+/// level follow it.
 pub(super) fn check_level(entry: &Entry) -> Result<(), Fault> {
     match &entry.payload {
         EntryPayload::Normal(batch) => batch.level().check_supported("the cluster's log"),

@@ -16,8 +16,8 @@ use crate::membership::HoldingsByMember;
 use crate::state::ClusterState;
 use crate::state::members::MemberState;
 
-/// The id of the current key. Before the first rotation, that is the key that sealed the certificate
-/// authority, or else the key that the cluster created itself.
+/// The id of the current key. Before the first rotation, that is the key that sealed the
+/// certificate authority, or else the key that the cluster created itself.
 pub fn current_key_id(state: &ClusterState) -> Option<String> {
     let recorded = state.sealing.as_ref().map(|sealing| sealing.key.clone());
     recorded
@@ -25,7 +25,8 @@ pub fn current_key_id(state: &ClusterState) -> Option<String> {
         .or_else(|| state.sealing_key.as_ref().map(id_of))
 }
 
-/// The id of the key that every member needs in its file; `None` if the replicated state has the key.
+/// The id of the key that every member needs in its file; `None` if the replicated state has the
+/// key.
 pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
     current_key_id(state).filter(|id| {
         state

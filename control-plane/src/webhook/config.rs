@@ -1,4 +1,5 @@
-//! The table `[webhook]` of a member's configuration. The URL and the headers are secrets, so no error quotes them.
+//! The table `[webhook]` of a member's configuration. The URL and the headers are secrets, so no
+//! error quotes them.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -18,8 +18,8 @@ pub(super) struct Stalls {
 
 #[derive(Debug, Default)]
 struct StallState {
-    /// The last time that the operation waited as planned. Waiting for a maintenance window does not
-    /// count towards a stall.
+    /// The last time that the operation waited as planned. Waiting for a maintenance window does
+    /// not count towards a stall.
     last_planned_wait: Timestamp,
     /// The start of the last stall that was found.
     reported_stall: Option<Timestamp>,
@@ -33,7 +33,8 @@ impl Stalls {
         }
     }
 
-    /// The running operations whose stall has exceeded the limit since the last call, each with its last progress.
+    /// The running operations whose stall has exceeded the limit since the last call, each with its
+    /// last progress.
     pub(super) fn newly_overdue<'a>(
         &mut self,
         operations: &'a [OperationView],

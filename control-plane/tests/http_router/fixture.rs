@@ -1,5 +1,5 @@
-//! Starts a member's HTTP router on a free port, with a fake member behind it, and builds the status
-//! views that it shows.
+//! Starts a member's HTTP router on a free port, with a fake member behind it, and builds the
+//! status views that it shows.
 
 use std::sync::Arc;
 
@@ -203,7 +203,8 @@ fn ended_operation() -> OperationView {
     }
 }
 
-/// Three members, three nodes in different states, and an install whose second wave waits for one of them.
+/// Three members, three nodes in different states, and an install whose second wave waits for one
+/// of them.
 pub fn view() -> StatusView {
     let member = |id: u64, state: &str| MemberView {
         id,

@@ -6,7 +6,8 @@ use kctl_shared::proto::v1::StatusView;
 
 use crate::fixture::{Server, view};
 
-/// Maps each sample (name and labels as written) to its value. Panics on anything the text format forbids.
+/// Maps each sample (name and labels as written) to its value. Panics on anything the text format
+/// forbids.
 fn parse_strictly(text: &str) -> BTreeMap<String, f64> {
     let mut families_with_help = BTreeSet::new();
     let mut families_with_type = BTreeSet::new();

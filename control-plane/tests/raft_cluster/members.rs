@@ -246,7 +246,8 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
     cluster.write(1).await;
     cluster.until_all_have(2).await;
 
-    // With no member in reach, the founder that lost its store waits. It makes no majority with the first that returns.
+    // With no member in reach, the founder that lost its store waits. It makes no majority with the
+    // first that returns.
     cluster.stop(1).await;
     cluster.stop(3).await;
     cluster.restart(2).await;
@@ -336,7 +337,8 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
         offset: 0,
         proposed_at: state.clock,
     };
-    // Restore the stopped member as a cluster of its own, at its old address, while the others still send to it.
+    // Restore the stopped member as a cluster of its own, at its old address, while the others
+    // still send to it.
     cluster.wipe(1).await;
     let only = BTreeMap::from([(1, cluster.members[&1].clone())]);
     restore_from_backup(&mut state, at, 9, &only, captured.index);

@@ -1,12 +1,12 @@
-//! `--allow-build`: builds a rockspec that needs commands (make, cmake, command, …) with this machine's LuaRocks, and
-//! packs the result like any other rock.
+//! `--allow-build`: builds a rockspec that needs commands (make, cmake, command, …) with this
+//! machine's LuaRocks, and packs the result like any other rock.
 //!
-//! The build runs here and not on the nodes. Every node proves the digest of a release's files, so the files must exist
-//! before the release. Separate builds could give each node different files.
+//! The build runs here and not on the nodes. Every node proves the digest of a release's files, so
+//! the files must exist before the release. Separate builds could give each node different files.
 //!
-//! LuaRocks works on a copy of the sources, which keeps the originals clean. It gets its own configuration, home and
-//! tree, without hooks, servers and dependencies. The build commands are foreign code and run as the user who runs
-//! kctl: that is what the flag allows.
+//! LuaRocks works on a copy of the sources, which keeps the originals clean. It gets its own
+//! configuration, home and tree, without hooks, servers and dependencies. The build commands are
+//! foreign code and run as the user who runs kctl: that is what the flag allows.
 
 use std::fs::{self, File};
 use std::io;
@@ -39,8 +39,8 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// Builds the plugin at `reference` and loads the result.
 ///
 /// # Errors
-/// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output, `BUILD_HANGS`,
-/// `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
+/// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output,
+/// `BUILD_HANGS`, `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
 pub fn build_and_pack(
     reference: &Path,
     options: &LoadOptions,
@@ -257,7 +257,8 @@ fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
     }
 }
 
-/// Turns a LuaRocks tree that has one rock into the layout of a rock. Returns the version with its revision.
+/// Turns a LuaRocks tree that has one rock into the layout of a rock. Returns the version with its
+/// revision.
 fn convert_tree_to_rock(tree: &Path, rock: &Path) -> io::Result<String> {
     let find_subdirectory = |dir: PathBuf| {
         let found = fs::read_dir(dir)?

@@ -1,8 +1,9 @@
-//! Resolves the dependencies of a command's plugins for the Kongs that will run them, and adds them to the sources.
+//! Resolves the dependencies of a command's plugins for the Kongs that will run them, and adds them
+//! to the sources.
 //!
 //! 1. Collect what each plugin requires. A plugin is a *root* for the solver.
-//! 2. Collect what is *provided* and need not be packed: the rocks of Kong, of installed plugins and
-//!    of the command, and those of `--provided`.
+//! 2. Collect what is *provided* and need not be packed: the rocks of Kong, of installed plugins
+//!    and of the command, and those of `--provided`.
 //! 3. Run the solver of `kctl-rocks`. It does no I/O, so it is called again after each download.
 //! 4. Add the chosen rocks to the plugins that need them.
 
@@ -37,7 +38,8 @@ pub trait Destination {
         version: &str,
     ) -> impl Future<Output = Result<Option<Package>, Fault>>;
 
-    /// Whether these dependencies may come from the public server. If not, the nodes must have them.
+    /// Whether these dependencies may come from the public server. If not, the nodes must have
+    /// them.
     fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault>;
 }
 
@@ -215,7 +217,8 @@ impl FetchedSources {
             input.add_package(plugin, loaded.package, &label);
         }
 
-        // A directory may have the rockspecs of other plugins too, so there only packing knows the right one.
+        // A directory may have the rockspecs of other plugins too, so there only packing knows the
+        // right one.
         let is_rock = plugin
             .path
             .extension()
@@ -266,8 +269,9 @@ impl FetchedSources {
             .collect()
     }
 
-    /// kctl resolves the dependencies of a local plugin only with a server that the user named, or with their consent: the nodes
-    /// may have them already, and anyone may have published a rock of that name on the public server.
+    /// kctl resolves the dependencies of a local plugin only with a server that the user named, or
+    /// with their consent: the nodes may have them already, and anyone may have published a rock of
+    /// that name on the public server.
     fn may_resolve(
         &mut self,
         input: &SolverInput,
@@ -406,7 +410,8 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// Names the lock, the dead server or the origin that may be the reason why there is no solution.
+    /// Names the lock, the dead server or the origin that may be the reason why there is no
+    /// solution.
     fn explain_solver_error(&self, error: NoSolution, knowledge: &Knowledge) -> Fault {
         let NoSolution {
             fault,
@@ -441,7 +446,8 @@ impl FetchedSources {
         }
     }
 
-    /// A release without a locked rock would have other bytes than the locked one. A bundle is meant for any Kong.
+    /// A release without a locked rock would have other bytes than the locked one. A bundle is
+    /// meant for any Kong.
     fn check_lock_is_used(&self) -> Result<(), Fault> {
         let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) else {
             return Ok(());

@@ -254,7 +254,8 @@ pub fn download_error(url: &Url, why: &str) -> Fault {
         .hint("check the address with curl -fL; or download the file and pass its path")
 }
 
-/// The file name at the end of the URL's path. It is needed because a rock's name contains its version.
+/// The file name at the end of the URL's path. It is needed because a rock's name contains its
+/// version.
 pub fn file_name(url: &Url) -> Option<String> {
     let last = url.path().rsplit('/').next()?;
     let name = percent_encoding::percent_decode_str(last)

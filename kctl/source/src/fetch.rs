@@ -2,8 +2,8 @@
 //!
 //! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
 //!   sources, they are fetched too. If it is a bundle, it becomes the only rocks server.
-//! - A rock that has a plugin is downloaded. One that is a library is only noted, because the solver
-//!   chooses its version later.
+//! - A rock that has a plugin is downloaded. One that is a library is only noted, because the
+//!   solver chooses its version later.
 //!
 //! With an existing lock file, every download must match the lock.
 
@@ -123,14 +123,16 @@ impl FetchedSources {
         Ok(fetched)
     }
 
-    /// Makes a plugin the first source, and gives it the libraries that were named before any source.
+    /// Makes a plugin the first source, and gives it the libraries that were named before any
+    /// source.
     async fn begin_with_plugin(&mut self) -> Result<(), Fault> {
         let begins_with_name = self
             .libraries
             .first()
             .is_some_and(|library| library.owner.is_none());
         if !self.put_plugins_first() && begins_with_name {
-            // No source is a plugin. Treat the first name as one, so that packing says why it is not.
+            // No source is a plugin. Treat the first name as one, so that packing says why it is
+            // not.
             let first = self.libraries.remove(0);
             let mut others = std::mem::take(&mut self.sources).into_iter();
             self.add_plugin(&first.requirement).await?;
@@ -160,7 +162,8 @@ impl FetchedSources {
         lock
     }
 
-    /// Reads the file of `--lock`, if it exists. It then fixes every rock, and is not written again.
+    /// Reads the file of `--lock`, if it exists. It then fixes every rock, and is not written
+    /// again.
     fn read_lock(&mut self, references: &[(Reference, Vec<PluginChoice>)]) -> Result<(), Fault> {
         let Some(path) = self.lock_path.as_ref().filter(|path| path.exists()) else {
             return Ok(());
@@ -272,7 +275,8 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// Whether none of the files that a rockspec lists is beside it. If only some are missing, that is an error of packing.
+    /// Whether none of the files that a rockspec lists is beside it. If only some are missing, that
+    /// is an error of packing.
     fn lacks_sources(&self, source: &Source) -> bool {
         let rockspec = &source.path;
         let lua = self.catalog.lua();
@@ -430,7 +434,8 @@ impl FetchedSources {
     }
 
     async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
-        // A mistyped `DIR/NAME` must not fetch an unrelated rock `USER/NAME` from the default server.
+        // A mistyped `DIR/NAME` must not fetch an unrelated rock `USER/NAME` from the default
+        // server.
         let name = wanted.full_name();
         let may_be_mistyped_path = wanted.is_any() && !self.catalog.servers.is_named();
         if may_be_mistyped_path

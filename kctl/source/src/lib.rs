@@ -1,12 +1,14 @@
 //! Turns the paths, URLs and names of rocks in a command into packed plugins.
 //!
-//! 1. [`FetchedSources::new`] puts the sources of a [`Request`] on disk (`fetch`, `rocks`, `download`).
+//! 1. [`FetchedSources::new`] puts the sources of a [`Request`] on disk (`fetch`, `rocks`,
+//!    `download`).
 //! 2. [`FetchedSources::each_plugin`] makes one [`Source`] for each plugin (`plugins`).
-//! 3. [`FetchedSources::add_dependencies`] adds the rocks that the [`Destination`] lacks (`dependencies`).
+//! 3. [`FetchedSources::add_dependencies`] adds the rocks that the [`Destination`] lacks
+//!    (`dependencies`).
 //! 4. [`Source::pack`] makes the package.
 //!
-//! The crate knows neither the command line nor the terminal, and runs no Lua: its caller is the [`Host`]. Each source is read once,
-//! however many steps look at it.
+//! The crate knows neither the command line nor the terminal, and runs no Lua: its caller is the
+//! [`Host`]. Each source is read once, however many steps look at it.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 

@@ -1,4 +1,5 @@
-//! Keeps the rocks of an installed plugin on the servers that they came from, whichever command replaces the plugin.
+//! Keeps the rocks of an installed plugin on the servers that they came from, whichever command
+//! replaces the plugin.
 //!
 //! That server is the rock's *origin*. Another server may have an unrelated rock of the same name.
 
@@ -32,8 +33,8 @@ pub(super) struct Origins {
     pub installed: Vec<PluginView>,
     /// The plugin that the command replaces, if it says so.
     target: Option<String>,
-    /// Origins that count if the cluster has none: the rock that was found for an installed plugin, then those of a lock that
-    /// the command rewrites.
+    /// Origins that count if the cluster has none: the rock that was found for an installed plugin,
+    /// then those of a lock that the command rewrites.
     pub others: Vec<RockOrigin>,
 }
 

@@ -48,8 +48,8 @@ impl FetchedSources {
         plugins
     }
 
-    /// If the command begins with a library, as scripts for LuaRocks do, moves each plugin before the libraries that precede it.
-    /// Returns whether the first source may be a plugin then.
+    /// If the command begins with a library, as scripts for LuaRocks do, moves each plugin before
+    /// the libraries that precede it. Returns whether the first source may be a plugin then.
     pub(super) fn put_plugins_first(&mut self) -> bool {
         let is_library = |source: &Source| {
             source.choices.is_empty() && self.find_load_error(source) == Some(Code::NO_PLUGIN_FOUND)
@@ -105,7 +105,8 @@ impl FetchedSources {
         loaded.err().map(|error| error.code)
     }
 
-    /// The modules of a rock that is no plugin, neither by its name nor by the modules that LuaRocks would install.
+    /// The modules of a rock that is no plugin, neither by its name nor by the modules that
+    /// LuaRocks would install.
     fn library_modules(&self, Source { path, .. }: &Source) -> Option<Vec<(String, Vec<u8>)>> {
         let info = rocks::describe(path, self.catalog.lua()).ok()?;
         if info.name.contains("kong") {

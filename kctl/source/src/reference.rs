@@ -58,7 +58,8 @@ impl Reference {
         Ok(Self::rock(text)?.map_or(Self::Path(path), Self::Rock))
     }
 
-    /// Reads the words of a command, in which a version may follow a name. `parse_word` reads any other word.
+    /// Reads the words of a command, in which a version may follow a name. `parse_word` reads any
+    /// other word.
     ///
     /// # Errors
     /// Those of `parse_word`; `SOURCE_UNREADABLE` for a version after anything but a name.

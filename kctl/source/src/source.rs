@@ -78,8 +78,8 @@ impl Source {
         })
     }
 
-    /// Packs the plugin with the modules of its dependencies and its settings for nginx. Builds it first if the rockspec needs that
-    /// and the options allow it.
+    /// Packs the plugin with the modules of its dependencies and its settings for nginx. Builds it
+    /// first if the rockspec needs that and the options allow it.
     ///
     /// # Errors
     /// Those of reading, building and packing.

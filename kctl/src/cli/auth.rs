@@ -26,7 +26,8 @@ pub enum AuthCommand {
 pub struct LoginArgs {
     /// gRPC URL of a member. Default: that of the current context.
     pub url: Option<String>,
-    /// The token, as the first member or `auth token create` printed it. Default: KCTL_TOKEN, then standard input.
+    /// The token, as the first member or `auth token create` printed it. Default: KCTL_TOKEN, then
+    /// standard input.
     #[arg(long)]
     pub token: Option<String>,
     /// PEM file with the authority of the members' certificates, for a token that does not name it.
@@ -51,7 +52,8 @@ pub enum TokenCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct TokenArgs {
-    /// What it may do: viewer (read), operator (change plugins, configurations and nodes) or admin (everything).
+    /// What it may do: viewer (read), operator (change plugins, configurations and nodes) or admin
+    /// (everything).
     #[arg(long, value_parser = ["viewer", "operator", "admin"])]
     pub role: String,
     /// Limit changes to this group.
@@ -113,7 +115,8 @@ pub struct RotateArgs {
     pub ca_key_file: Option<PathBuf>,
     /// Retire them although nodes are away, or accept an authority with another root.
     ///
-    /// Nodes that are away need a join token afterwards. With another root, people also log in again with --ca-file.
+    /// Nodes that are away need a join token afterwards. With another root, people also log in
+    /// again with --ca-file.
     #[arg(long, requires = "forced")]
     pub force: bool,
     #[command(flatten)]

@@ -89,12 +89,14 @@ pub struct RolloutArgs {
     pub max_parallel: Option<String>,
     /// Tolerate this many failed nodes in each step.
     ///
-    /// Nodes that stay unreachable beyond their deadline count as failed. With more failures, --on-failure applies.
+    /// Nodes that stay unreachable beyond their deadline count as failed. With more failures,
+    /// --on-failure applies.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub max_failures: u32,
     /// Start the next wave only after this wave was healthy for so long.
     ///
-    /// Healthy means: the plugin is loaded, the agent is connected, Kong is ready, and clients are served as well as before.
+    /// Healthy means: the plugin is loaded, the agent is connected, Kong is ready, and clients are
+    /// served as well as before.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub bake: Option<Duration>,
     /// Time limit for one node in one step.
@@ -103,7 +105,8 @@ pub struct RolloutArgs {
     /// Apply --on-failure when no node finishes for so long. Default: no limit.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub progress_deadline: Option<Duration>,
-    /// Wait for `kctl operation promote` after this wave: canary (the first), each, or a number; repeatable.
+    /// Wait for `kctl operation promote` after this wave: canary (the first), each, or a number;
+    /// repeatable.
     #[arg(long, value_name = "WAVE", value_delimiter = ',')]
     pub pause_after: Vec<String>,
     /// What to do when too many nodes fail.
@@ -125,7 +128,8 @@ pub struct RolloutArgs {
         conflicts_with = "no_traffic_check"
     )]
     pub accept: Vec<AcceptArg>,
-    /// Send a request like 'GET /path' through the proxy of each changed node; repeatable. Not for removals.
+    /// Send a request like 'GET /path' through the proxy of each changed node; repeatable. Not for
+    /// removals.
     #[arg(long, value_name = "REQUEST")]
     pub probe: Vec<String>,
     /// Host header of the probes.

@@ -11,10 +11,12 @@ use super::init::MemberInitArgs;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Set up this machine as a member: the first of a new encrypted cluster, or a further one with --join-token.
+    /// Set up this machine as a member: the first of a new encrypted cluster, or a further one with
+    /// --join-token.
     ///
-    /// It needs root. It writes /etc/kctl/member.toml, creates the user kctl, starts the member and waits until it votes. On the
-    /// first member it also logs you in and prints the commands for the other machines. A repeat does only what is missing.
+    /// It needs root. It writes /etc/kctl/member.toml, creates the user kctl, starts the member and
+    /// waits until it votes. On the first member it also logs you in and prints the commands for
+    /// the other machines. A repeat does only what is missing.
     Init(MemberInitArgs),
     /// Show the members and the leader.
     Status,
@@ -22,8 +24,8 @@ pub enum ClusterCommand {
     Members,
     /// Add a member that waits to join.
     ///
-    /// Start the member first, with a new id, an empty data_dir and `join` in its configuration. A member with a join token,
-    /// as from `kctl cluster init`, is added without this command.
+    /// Start the member first, with a new id, an empty data_dir and `join` in its configuration. A
+    /// member with a join token, as from `kctl cluster init`, is added without this command.
     Join {
         /// gRPC URL of the new member.
         #[arg(value_name = "URL")]
@@ -39,7 +41,8 @@ pub enum ClusterCommand {
     Ca(CaCommand),
     /// Turn on encryption and credentials in a running cluster.
     ///
-    /// Members and agents change over while operations continue. Plain connections are rejected once all of them use TLS.
+    /// Members and agents change over while operations continue. Plain connections are rejected
+    /// once all of them use TLS.
     Encrypt {
         /// Do not wait for nodes that are away; these need a join token afterwards.
         #[arg(long)]
@@ -80,8 +83,8 @@ pub enum ClusterCommand {
     },
     /// Create a member of a new cluster from a backup; works offline.
     ///
-    /// Run it once for each member of the new cluster, with the same file and the same --epoch. The new cluster rejects
-    /// agents of the old one until you approve them with `kctl node approve`.
+    /// Run it once for each member of the new cluster, with the same file and the same --epoch. The
+    /// new cluster rejects agents of the old one until you approve them with `kctl node approve`.
     Restore(RestoreArgs),
 }
 
@@ -104,13 +107,15 @@ pub struct MemberArgs {
 pub struct RestoreArgs {
     /// The backup file.
     pub file: PathBuf,
-    /// Configuration file of the new member, with its id, data_dir and the members of the new cluster.
+    /// Configuration file of the new member, with its id, data_dir and the members of the new
+    /// cluster.
     #[arg(long, value_name = "FILE", env = "KCTL_MEMBER_CONFIG")]
     pub config: PathBuf,
     /// Empty directory to restore into. Default: data_dir of the configuration.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Number of the new cluster. Leave it out for the first member, then repeat the number that kctl printed.
+    /// Number of the new cluster. Leave it out for the first member, then repeat the number that
+    /// kctl printed.
     #[arg(long)]
     pub epoch: Option<u64>,
 }

@@ -78,7 +78,8 @@ pub struct ConfigGetArgs {
     /// Name of a plugin, or the id or instance name of a configuration.
     #[arg(required_unless_present = "effective", add = complete::plugins())]
     pub name: Option<String>,
-    /// Show which configurations Kong uses for a request of this scope, and which ones they override.
+    /// Show which configurations Kong uses for a request of this scope, and which ones they
+    /// override.
     #[arg(long)]
     pub effective: bool,
     /// Show secret values.
@@ -189,7 +190,8 @@ pub struct ApplyArgs {
     /// Apply a saved plan. An error if Kong changed since then.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["prune", "adopt", "group"])]
     pub plan: Option<PathBuf>,
-    /// Install the files' releases even if they reject configurations that the plugins have in Kong now.
+    /// Install the files' releases even if they reject configurations that the plugins have in Kong
+    /// now.
     #[arg(long, conflicts_with = "plan")]
     pub force_config: bool,
     #[command(flatten)]
@@ -214,7 +216,8 @@ pub struct ConfigExportArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct ConfigUndoArgs {
-    /// Revision to restore, a number from `kctl config history`. Default: the one before the newest.
+    /// Revision to restore, a number from `kctl config history`. Default: the one before the
+    /// newest.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub to: Option<u32>,
     #[command(flatten)]

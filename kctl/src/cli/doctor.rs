@@ -14,13 +14,15 @@ pub struct DoctorArgs {
     /// Check the Kong on this machine; needs no control plane and no agent.
     #[arg(long)]
     pub local: bool,
-    /// Configuration file that Kong is started with. Default: /etc/kong/kong.conf, or only the `KONG_…` variables.
+    /// Configuration file that Kong is started with. Default: /etc/kong/kong.conf, or only the
+    /// `KONG_…` variables.
     #[arg(long, value_name = "FILE", requires = "local")]
     pub conf: Option<PathBuf>,
     /// Prefix directory of Kong. Default: KONG_PREFIX, or as in kong.conf.
     #[arg(long, value_name = "DIR", requires = "local")]
     pub prefix: Option<PathBuf>,
-    /// Custom nginx template that Kong is started with. Default: as in its systemd unit or command line.
+    /// Custom nginx template that Kong is started with. Default: as in its systemd unit or command
+    /// line.
     #[arg(long, value_name = "FILE", requires = "local")]
     pub nginx_conf: Option<PathBuf>,
     /// Executable of Kong. Default: `kong` in PATH.

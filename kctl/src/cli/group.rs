@@ -65,8 +65,8 @@ pub struct SetGroupArgs {
     pub group: String,
     /// Allow changes of running plugins only in this weekly window; repeatable.
     ///
-    /// Examples: `Mon-Fri 22:00-04:00`, `daily 01:30-05:00 +02:00`. Times are in UTC unless they have an offset. The new
-    /// windows replace all existing ones.
+    /// Examples: `Mon-Fri 22:00-04:00`, `daily 01:30-05:00 +02:00`. Times are in UTC unless they
+    /// have an offset. The new windows replace all existing ones.
     #[arg(
         long = "window",
         value_name = "WINDOW",
@@ -88,7 +88,8 @@ pub struct SetGroupArgs {
     pub no_shared_database: bool,
     /// On nodes without a database, write plugin configurations into their declarative files.
     ///
-    /// kctl replaces only its own entries. The file from before the first change stays beside the new one.
+    /// kctl replaces only its own entries. The file from before the first change stays beside the
+    /// new one.
     #[arg(long, group = "what", conflicts_with = "no_own_config")]
     pub own_config: bool,
     /// Leave the declarative files alone.
@@ -99,14 +100,16 @@ pub struct SetGroupArgs {
     pub config_drift: Option<ConfigDrift>,
     /// Treat these fields of a plugin's configurations as secret; repeatable.
     ///
-    /// Example: `my-auth=config.token,config.targets.*.key`. The fields replace the former ones of this plugin; `my-auth=`
-    /// removes them. Fields that the plugin's schema marks as encrypted or as references to a vault are secret anyway.
+    /// Example: `my-auth=config.token,config.targets.*.key`. The fields replace the former ones of
+    /// this plugin; `my-auth=` removes them. Fields that the plugin's schema marks as encrypted or
+    /// as references to a vault are secret anyway.
     #[arg(long = "secret-fields", value_name = "PLUGIN=FIELDS", group = "what", value_parser = parse_secret_fields)]
     pub secret_fields: Vec<SecretFields>,
-    /// Accept only plugins that this key signed: a file from `kctl plugin keygen` or minisign, or the public key itself;
-    /// repeatable.
+    /// Accept only plugins that this key signed: a file from `kctl plugin keygen` or minisign, or
+    /// the public key itself; repeatable.
     ///
-    /// The keys replace all existing ones. Agents check the signatures too, before a plugin's files get onto the node.
+    /// The keys replace all existing ones. Agents check the signatures too, before a plugin's files
+    /// get onto the node.
     #[arg(long = "signed-by", value_name = "KEY", group = "what", conflicts_with = "no_signed_by", value_parser = read_public_key, value_hint = clap::ValueHint::FilePath)]
     pub signed_by: Vec<String>,
     /// Accept plugins without a signature again.

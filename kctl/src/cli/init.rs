@@ -45,13 +45,15 @@ pub struct NodeInitArgs {
     /// Executable of Kong. Default: as in its systemd unit, or `kong` in PATH.
     #[arg(long, value_name = "BIN", help_heading = "Kong")]
     pub kong: Option<PathBuf>,
-    /// Configuration file that Kong is started with. Default: as in its start command, or /etc/kong/kong.conf.
+    /// Configuration file that Kong is started with. Default: as in its start command, or
+    /// /etc/kong/kong.conf.
     #[arg(long, value_name = "FILE", help_heading = "Kong")]
     pub conf: Option<PathBuf>,
     /// Prefix directory of Kong. Default: that of the running Kong, or as in its unit or kong.conf.
     #[arg(long, value_name = "DIR", help_heading = "Kong")]
     pub prefix: Option<PathBuf>,
-    /// Custom nginx template that Kong is started with. Default: as in its systemd unit or command line.
+    /// Custom nginx template that Kong is started with. Default: as in its systemd unit or command
+    /// line.
     #[arg(long, value_name = "FILE", help_heading = "Kong")]
     pub nginx_conf: Option<PathBuf>,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! The arguments and help texts of `kctl plugin lint --installed`, and what `export --installed` shares with it.
+//! The arguments and help texts of `kctl plugin lint --installed`, and what `export --installed`
+//! shares with it.
 
 use clap::{Arg, Args};
 
@@ -6,10 +7,11 @@ use crate::complete;
 
 #[derive(Clone, Debug, Args)]
 pub struct InstalledArgs {
-    /// Check the plugins that are installed in the cluster instead of a source, before Kong is upgraded to --kong.
+    /// Check the plugins that are installed in the cluster instead of a source, before Kong is
+    /// upgraded to --kong.
     ///
-    /// What works with the running Kong but would break with that version is an error. So is a name of a plugin or module
-    /// that this version takes for its own. --name selects one plugin.
+    /// What works with the running Kong but would break with that version is an error. So is a name
+    /// of a plugin or module that this version takes for its own. --name selects one plugin.
     #[arg(long, conflicts_with_all = SOURCE_ONLY, conflicts_with_all = ["no_lint", "against_cluster"])]
     pub installed: bool,
     /// With --installed: check only this group. Default: all groups.

@@ -11,8 +11,9 @@ use crate::complete;
 pub enum NodeCommand {
     /// Set up the Kong on this machine as a node.
     ///
-    /// It needs root. It finds Kong, writes /etc/kctl/agent.toml, installs the boot gate into Kong's systemd unit, starts the agent
-    /// and waits until the node is live. Kong keeps running. A repeat does only what is missing.
+    /// It needs root. It finds Kong, writes /etc/kctl/agent.toml, installs the boot gate into
+    /// Kong's systemd unit, starts the agent and waits until the node is live. Kong keeps running.
+    /// A repeat does only what is missing.
     Init(NodeInitArgs),
     /// List nodes.
     List,
@@ -48,8 +49,8 @@ pub enum NodeCommand {
     Reconcile(NodesArgs),
     /// Remove a node from the cluster permanently.
     ///
-    /// kctl waits until Kong on the node has stopped or loads no plugins of kctl any more. With --keep-plugins, it
-    /// waits only until the agent has stopped managing them.
+    /// kctl waits until Kong on the node has stopped or loads no plugins of kctl any more. With
+    /// --keep-plugins, it waits only until the agent has stopped managing them.
     Decommission(DecommissionArgs),
 }
 

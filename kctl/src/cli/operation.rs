@@ -22,7 +22,8 @@ pub enum OperationCommand {
     Status {
         /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin.
         ///
-        /// A name means the plugin's running operation, else its newest. A batch is the operations that one command started together.
+        /// A name means the plugin's running operation, else its newest. A batch is the operations
+        /// that one command started together.
         #[arg(add = complete::operations(complete::Operations::Recent))]
         id: String,
         /// Watch until it ends.
@@ -69,13 +70,15 @@ pub enum OperationCommand {
     },
     /// Cancel an operation and restore the previous state.
     ///
-    /// A removal can be aborted until it deletes files; kctl then restores the plugin and its configurations. Exit code 3.
+    /// A removal can be aborted until it deletes files; kctl then restores the plugin and its
+    /// configurations. Exit code 3.
     Abort(FollowArgs),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct InterventionArgs {
-    /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin with a running operation.
+    /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin with a running
+    /// operation.
     #[arg(add = complete::operations(complete::Operations::Running))]
     pub id: String,
     #[command(flatten)]

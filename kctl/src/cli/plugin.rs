@@ -29,17 +29,19 @@ pub enum PluginCommand {
     Pack(PackArgs),
     /// Write plugins with their dependencies as a plain Lua tree, for an image.
     ///
-    /// DIR/kong.env has the variables with which Kong loads them; Kong needs nothing else of kctl. If Kong is on this machine,
-    /// a scratch Kong tests them first. The same input always gives the same bytes.
+    /// DIR/kong.env has the variables with which Kong loads them; Kong needs nothing else of kctl.
+    /// If Kong is on this machine, a scratch Kong tests them first. The same input always gives the
+    /// same bytes.
     Export(Box<ExportArgs>),
     /// Create a key pair to sign plugins with.
     ///
-    /// The files have minisign's format. If the variable KCTL_KEY_PASSWORD is set, it protects the secret key.
+    /// The files have minisign's format. If the variable KCTL_KEY_PASSWORD is set, it protects the
+    /// secret key.
     Keygen(KeygenArgs),
     /// Sign a plugin.
     ///
-    /// `kctl plugin install` finds the signature beside the source. Signed is the line "NAME DIGEST", so minisign can make the
-    /// signature too.
+    /// `kctl plugin install` finds the signature beside the source. Signed is the line "NAME
+    /// DIGEST", so minisign can make the signature too.
     Sign(SignArgs),
     /// Find rocks whose names contain a word.
     Search(SearchArgs),
@@ -47,8 +49,8 @@ pub enum PluginCommand {
     Versions(VersionsArgs),
     /// Write plugins with their dependencies into one archive, to install them without a network.
     ///
-    /// The archive is a rocks server with its lock. `kctl plugin install` reads it, and so does `luarocks --only-server` once
-    /// it is unpacked.
+    /// The archive is a rocks server with its lock. `kctl plugin install` reads it, and so does
+    /// `luarocks --only-server` once it is unpacked.
     Bundle(BundleArgs),
     /// Publish rocks in the directory of a static rocks server.
     Push(PushArgs),
@@ -58,7 +60,8 @@ pub enum PluginCommand {
     Outdated(OutdatedArgs),
     /// Upgrade installed plugins from their rocks servers.
     ///
-    /// Without a target, it changes the nodes that have the plugin. kctl resolves the dependencies again and rewrites --lock.
+    /// Without a target, it changes the nodes that have the plugin. kctl resolves the dependencies
+    /// again and rewrites --lock.
     #[command(
         mut_arg("reference", |arg| arg.value_name("NAME[@VERSION]").help("The installed plugin. Default version: the newest").long_help(None).add(complete::plugins())),
         mut_arg("dependencies", |arg| arg.help("More installed plugins to upgrade in the same reload; or rocks, archives or directories with Lua modules").long_help(None))
@@ -68,7 +71,8 @@ pub enum PluginCommand {
     ///
     /// The release keeps its digest and its signatures. No sources are needed.
     Promote(Box<PromoteArgs>),
-    /// Write a release of the cluster as a rock, or a .tar.gz if it is in Go, with its signature beside it.
+    /// Write a release of the cluster as a rock, or a .tar.gz if it is in Go, with its signature
+    /// beside it.
     Pull(PullArgs),
     /// Show the files and schema fields in which a source differs from a release of the cluster.
     Diff(Box<PluginDiffArgs>),
@@ -76,7 +80,8 @@ pub enum PluginCommand {
     Remove(RemoveArgs),
     /// Remove plugins from every node but keep their files.
     ///
-    /// `kctl plugin enable` restores the plugins and their configurations; `kctl operation resume` deletes the files too.
+    /// `kctl plugin enable` restores the plugins and their configurations; `kctl operation resume`
+    /// deletes the files too.
     Disable(RemovalArgs),
     /// Enable a disabled plugin again and restore its configurations.
     ///
@@ -152,7 +157,8 @@ pub struct SignArgs {
     /// File to write. Default: the source with `.minisig` appended.
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Version of Kong that will run the plugin, e.g. 3.4. A release leaves out the libraries that its Kong ships.
+    /// Version of Kong that will run the plugin, e.g. 3.4. A release leaves out the libraries that
+    /// its Kong ships.
     #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
     pub kong: Option<KongTarget>,
     #[command(flatten)]
@@ -163,10 +169,11 @@ pub struct SignArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceArgs {
-    /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, an executable in Go, the URL of one, a bundle, or the name of a rock.
+    /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, an executable in Go, the
+    /// URL of one, a bundle, or the name of a rock.
     ///
-    /// A name means the newest release; `NAME VERSION` and `NAME@VERSION` choose another. `USER/NAME` is the rock of that
-    /// user. An existing file of that name comes first.
+    /// A name means the newest release; `NAME VERSION` and `NAME@VERSION` choose another.
+    /// `USER/NAME` is the rock of that user. An existing file of that name comes first.
     #[arg(value_name = "REF", help_heading = None::<&'static str>)]
     pub reference: PathBuf,
     /// Expected SHA-256 of the file; a different file is an error.
@@ -180,7 +187,8 @@ pub struct SourceArgs {
     pub as_version: Option<String>,
     /// Make a second instance of the plugin under this name.
     ///
-    /// Module names and the name of the schema follow. Not for plugins with tables or API routes of their own.
+    /// Module names and the name of the schema follow. Not for plugins with tables or API routes of
+    /// their own.
     #[arg(long = "as", value_name = "NAME")]
     pub instance: Option<String>,
     /// Replace the handler's PRIORITY; higher runs earlier.
@@ -188,10 +196,11 @@ pub struct SourceArgs {
     /// An upgrade with --as keeps the priority that the installed instance was given.
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub priority: Option<i32>,
-    /// More rocks, archives, directories or names: Lua modules that the plugin needs, or more plugins.
+    /// More rocks, archives, directories or names: Lua modules that the plugin needs, or more
+    /// plugins.
     ///
-    /// Modules become part of the plugin's release. Several plugins are installed together; list each plugin before those
-    /// that it depends on.
+    /// Modules become part of the plugin's release. Several plugins are installed together; list
+    /// each plugin before those that it depends on.
     #[arg(value_name = "DEPENDENCY", help_heading = None::<&'static str>)]
     pub dependencies: Vec<PathBuf>,
     /// Allow modules that replace modules of Kong or OpenResty.
@@ -205,13 +214,15 @@ pub struct SourceArgs {
     pub allow_native: bool,
     /// Run the rockspec's build commands on this machine.
     ///
-    /// Needed for build types such as make, cmake and command, and needs LuaRocks. The commands are arbitrary code and run
-    /// as your user. LuaRocks runs no hooks and downloads nothing. Nodes never build anything.
+    /// Needed for build types such as make, cmake and command, and needs LuaRocks. The commands are
+    /// arbitrary code and run as your user. LuaRocks runs no hooks and downloads nothing. Nodes
+    /// never build anything.
     #[arg(long, conflicts_with = "ignore_rockspec")]
     pub allow_build: bool,
     /// Setting of kong.conf that the plugin needs for nginx; repeatable.
     ///
-    /// It becomes part of the release, like the settings in a `kctl.toml` beside the plugin's handler.lua.
+    /// It becomes part of the release, like the settings in a `kctl.toml` beside the plugin's
+    /// handler.lua.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_nginx_setting)]
     pub nginx: Vec<NginxSetting>,
     #[command(flatten)]
@@ -257,7 +268,8 @@ pub struct InstallArgs {
     /// Allow a lower version than the installed one.
     #[arg(long)]
     pub allow_downgrade: bool,
-    /// decK file with configurations of the plugin. kctl applies them once every node loads the plugin; repeatable.
+    /// decK file with configurations of the plugin. kctl applies them once every node loads the
+    /// plugin; repeatable.
     #[arg(long, value_name = "FILE")]
     pub config: Vec<PathBuf>,
     /// Signature of the plugin. Default: the file beside the source that `kctl plugin sign` writes.
@@ -277,8 +289,8 @@ pub struct InstallArgs {
     pub replace: bool,
     /// Write the nginx settings that the plugin needs into kong.conf.
     ///
-    /// Agents keep settings that the file already has, and delete their own when the plugin is removed. Default: as for the
-    /// installed release.
+    /// Agents keep settings that the file already has, and delete their own when the plugin is
+    /// removed. Default: as for the installed release.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub set_nginx: Option<bool>,
     #[command(flatten)]
@@ -296,7 +308,8 @@ pub struct MethodArgs {
     /// How the files get onto the nodes. Default: as for the installed release, else store.
     #[arg(long, value_enum)]
     pub method: Option<InstallMethod>,
-    /// With luarocks: tree to install into, e.g. /usr/local. Default: a separate tree for each release.
+    /// With luarocks: tree to install into, e.g. /usr/local. Default: a separate tree for each
+    /// release.
     #[arg(long, value_name = "DIR", conflicts_with = "path", value_hint = clap::ValueHint::DirPath)]
     pub tree: Option<String>,
     /// With luarocks: build from source with `luarocks make`.
@@ -343,8 +356,8 @@ pub struct RemovalArgs {
     /// Plugins to remove. Several are removed together.
     #[arg(value_name = "NAME", required = true, add = complete::plugins())]
     pub names: Vec<String>,
-    /// Confirm that the control plane has no configuration of the plugin any more. Only for data planes whose control plane
-    /// has no agent, as with Konnect.
+    /// Confirm that the control plane has no configuration of the plugin any more. Only for data
+    /// planes whose control plane has no agent, as with Konnect.
     #[arg(long)]
     pub configs_gone: bool,
     #[command(flatten)]

@@ -41,7 +41,8 @@ pub struct PluginDiffArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct PromoteArgs {
-    /// Names of the plugins. With a version, it is an error if the group of --from runs another one.
+    /// Names of the plugins. With a version, it is an error if the group of --from runs another
+    /// one.
     #[arg(value_name = "NAME[@VERSION]", required = true, add = complete::plugins())]
     pub releases: Vec<String>,
     /// Group that runs the release.

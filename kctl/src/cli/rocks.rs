@@ -11,8 +11,9 @@ use crate::lint::KongTarget;
 pub struct ServerArgs {
     /// Rocks server to use: an http(s):// or file:// URL; repeatable.
     ///
-    /// A rock comes from the first server that has a matching version. Default: `[rocks] servers` in kctl's configuration,
-    /// else https://luarocks.org; for a rock that is installed, the server that it came from.
+    /// A rock comes from the first server that has a matching version. Default: `[rocks] servers`
+    /// in kctl's configuration, else https://luarocks.org; for a rock that is installed, the server
+    /// that it came from.
     #[arg(long = "rocks-server", value_name = "URL", help_heading = "Rocks")]
     pub rocks_servers: Vec<String>,
 }
@@ -54,7 +55,8 @@ pub struct BundleArgs {
     /// File to write: a .tar or .tar.gz. Default: NAME-VERSION.bundle.tar.
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Version of Kong that will run the plugins, e.g. 3.4. The bundle leaves out the rocks that it ships.
+    /// Version of Kong that will run the plugins, e.g. 3.4. The bundle leaves out the rocks that it
+    /// ships.
     #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
     pub kong: Option<KongTarget>,
     #[command(flatten)]

@@ -20,7 +20,8 @@ pub struct UndoArgs {
     /// Name of the plugin.
     #[arg(add = complete::plugins())]
     pub name: String,
-    /// Revision to restore, a number from `kctl plugin history`. Default: the one before the newest.
+    /// Revision to restore, a number from `kctl plugin history`. Default: the one before the
+    /// newest.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub to: Option<u32>,
     /// Go back even if the release rejects configurations that the plugin has in Kong.

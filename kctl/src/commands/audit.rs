@@ -1,6 +1,7 @@
 //! `kctl audit`: lists who changed what, and verifies the chain of records.
 //!
-//! Each record holds the hash of the one before it, so a changed or missing record breaks the chain.
+//! Each record holds the hash of the one before it, so a changed or missing record breaks the
+//! chain.
 
 use std::path::Path;
 
@@ -25,7 +26,8 @@ struct VerifyOutput {
     /// Numbers of the first and the last verified record.
     first: u64,
     last: u64,
-    /// Hash of the last record. A copy of it kept elsewhere proves later that no earlier record was changed.
+    /// Hash of the last record. A copy of it kept elsewhere proves later that no earlier record was
+    /// changed.
     head: String,
 }
 

@@ -1,4 +1,5 @@
-//! `kctl completion SHELL`: prints a script that asks kctl for the candidates at every key press, and answers that script.
+//! `kctl completion SHELL`: prints a script that asks kctl for the candidates at every key press,
+//! and answers that script.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -18,8 +19,8 @@ const SHELL_VARIABLE: &str = "KCTL_COMPLETE";
 /// Packages also install this name, for people whose `kctl` is an alias of `kubectl`.
 const OTHER_NAME: &str = "kong-kctl";
 
-/// Zsh loads a file from `fpath` as a function with the file's name, at the first key press. Without this line, that press
-/// would do nothing.
+/// Zsh loads a file from `fpath` as a function with the file's name, at the first key press.
+/// Without this line, that press would do nothing.
 fn zsh_autoload(program: &str) -> String {
     let function = program.replace('-', "_");
     format!(
@@ -44,7 +45,8 @@ pub fn run(shell: Shell) -> Outcome {
     };
 
     let mut script = Vec::new();
-    // The script finds kctl in PATH, because packages are built in another directory than they are installed in.
+    // The script finds kctl in PATH, because packages are built in another directory than they are
+    // installed in.
     completer.write_registration(SHELL_VARIABLE, program, program, program, &mut script)?;
     script.extend(ending.as_bytes());
     write(&script)

@@ -1,4 +1,5 @@
-//! `kctl conf`: edits the list of plugins in kong.conf or kong.yml with the agent's editor, without a control plane.
+//! `kctl conf`: edits the list of plugins in kong.conf or kong.yml with the agent's editor, without
+//! a control plane.
 
 mod ignored_lines;
 mod names;

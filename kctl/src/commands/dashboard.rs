@@ -1,4 +1,5 @@
-//! `kctl dashboard`: serves the members' dashboard on loopback with the user's credentials, and opens it in a browser.
+//! `kctl dashboard`: serves the members' dashboard on loopback with the user's credentials, and
+//! opens it in a browser.
 
 mod browser;
 mod members;

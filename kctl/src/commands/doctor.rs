@@ -30,7 +30,8 @@ fn overall_status(findings: &[Finding]) -> &'static str {
     }
 }
 
-/// Asks before each repair that removes something or may not be what the user meant. Returns the repairs to make.
+/// Asks before each repair that removes something or may not be what the user meant. Returns the
+/// repairs to make.
 fn confirm_repairs(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
     let need_confirmation: Vec<&Finding> = findings.iter().filter(|f| f.asks).collect();
     if yes || need_confirmation.is_empty() {

@@ -1,5 +1,5 @@
-//! `kctl manual DIR`: generates man pages from the sources, and with `--markdown` the pages of docs/ that list commands
-//! and codes.
+//! `kctl manual DIR`: generates man pages from the sources, and with `--markdown` the pages of
+//! docs/ that list commands and codes.
 
 mod cli_page;
 mod errors_page;

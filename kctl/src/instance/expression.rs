@@ -1,8 +1,8 @@
 //! Evaluates Lua expressions without running them, as far as module names need it.
 //!
 //! A [`Value`] is a concatenation of [`Piece`]s. After `local name = "acl"`, the expression
-//! `"kong.plugins." .. name .. suffix()` has two literals and one unknown piece. A literal knows its
-//! place in the source, so that it can be edited.
+//! `"kong.plugins." .. name .. suffix()` has two literals and one unknown piece. A literal knows
+//! its place in the source, so that it can be edited.
 //!
 //! It understands strings, `..`, `format`, variables, fields of constant tables, and values that
 //! are derived from `...`. In this file, `at` is the index of a token.
@@ -26,7 +26,8 @@ pub(super) struct Place {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Piece<'a> {
-    /// A string literal and its position in the source. The position is `None` if the literal contains escapes.
+    /// A string literal and its position in the source. The position is `None` if the literal
+    /// contains escapes.
     Literal(&'a str, Option<Place>),
     /// Derived from `...`, the name under which Lua loaded the file.
     FromModuleName,
@@ -81,7 +82,8 @@ impl<'a> Reader<'a, '_> {
         }
     }
 
-    /// The arguments of the call whose parenthesis or string is at a token, each with its first token.
+    /// The arguments of the call whose parenthesis or string is at a token, each with its first
+    /// token.
     pub(super) fn evaluate_arguments(&self, open: usize, depth: usize) -> Vec<(Value<'a>, usize)> {
         let mut starts = Vec::new();
         match self.token(open) {

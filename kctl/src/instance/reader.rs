@@ -1,4 +1,5 @@
-//! Reads the Lua files of a package token by token, and finds the expressions that name modules or the plugin.
+//! Reads the Lua files of a package token by token, and finds the expressions that name modules or
+//! the plugin.
 //!
 //! It knows scopes but no control flow: a variable has the value of the nearest assignment above.
 //! [`super::expression`] evaluates the expressions. In this file, `at` is the index of a token.
@@ -293,7 +294,8 @@ impl<'a, 'f> Reader<'a, 'f> {
         names
     }
 
-    /// Opens the scope of a function. Its first parameter is tracked, to find wrappers of `require`.
+    /// Opens the scope of a function. Its first parameter is tracked, to find wrappers of
+    /// `require`.
     fn read_function(&mut self, at: usize) {
         let is_name = |at: &usize| {
             matches!(
@@ -371,7 +373,8 @@ impl<'a, 'f> Reader<'a, 'f> {
             .or_insert(value);
     }
 
-    /// Records the key if the name begins `ngx.shared[…]`, or the module if it is a call that loads one.
+    /// Records the key if the name begins `ngx.shared[…]`, or the module if it is a call that loads
+    /// one.
     fn read_name_use(&mut self, at: usize, name: &'a str) {
         // The table that has the name: `_G` for a variable, empty for the result of an expression.
         let owner = match (self.token_before(at, 2), self.token_before(at, 1)) {
@@ -388,7 +391,8 @@ impl<'a, 'f> Reader<'a, 'f> {
         }
 
         let is_loader = |value: &Value<'_>| *value == [Piece::Loader];
-        // Which argument names the module: `pcall(require, name)`, `xpcall(require, handler, name)`.
+        // Which argument names the module: `pcall(require, name)`,
+        // `xpcall(require, handler, name)`.
         let position = match (owner, name) {
             ("_G", "pcall") => 1,
             ("_G", "xpcall") => 2,

@@ -216,7 +216,8 @@ impl<'a> Renamer<'a> {
         places.map(|place| self.replacement(place)).collect()
     }
 
-    /// Edits of all strings with a whole module name, and of the pieces from which the code builds one.
+    /// Edits of all strings with a whole module name, and of the pieces from which the code builds
+    /// one.
     fn edit_module_names(&self) -> Edits {
         let mut edits = Edits::new();
         for (file, chunk) in self.chunks.iter().enumerate() {
@@ -276,7 +277,8 @@ impl<'a> Renamer<'a> {
         file_of(self.chunks, &name)
     }
 
-    /// Finds the extra modules that each instance needs its own copy of: edited modules, and modules that require them.
+    /// Finds the extra modules that each instance needs its own copy of: edited modules, and
+    /// modules that require them.
     fn find_libraries_to_move(&self, edits: &Edits) -> Result<BTreeSet<usize>, Fault> {
         let mut moved: BTreeSet<usize> = edits
             .keys()
@@ -319,7 +321,8 @@ impl<'a> Renamer<'a> {
         Ok(moved)
     }
 
-    /// Renames the modules and applies `edits`. Returns the files of the instance in their original order.
+    /// Renames the modules and applies `edits`. Returns the files of the instance in their original
+    /// order.
     fn apply(&self, mut edits: Edits) -> Result<Files, Fault> {
         edits.extend(self.edit_module_names());
         let moved = self.find_libraries_to_move(&edits)?;
@@ -375,7 +378,8 @@ impl<'a> Renamer<'a> {
         Ok(files)
     }
 
-    /// Reads the edited files again: each `require` must name the expected module, and each dictionary the same one.
+    /// Reads the edited files again: each `require` must name the expected module, and each
+    /// dictionary the same one.
     fn verify_edits(
         &self,
         files: &Files,

@@ -1,7 +1,8 @@
-//! Sets a field of the table that a module returns, however the module builds that table: the whole source becomes a
-//! function, and the code after it changes the result.
+//! Sets a field of the table that a module returns, however the module builds that table: the whole
+//! source becomes a function, and the code after it changes the result.
 //!
-//! These texts are part of releases. Another text gives other digests, and hides the changes of installed instances.
+//! These texts are part of releases. Another text gives other digests, and hides the changes of
+//! installed instances.
 
 use kctl_shared::name::PluginName;
 

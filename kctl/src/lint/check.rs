@@ -139,7 +139,8 @@ fn user_path(loaded: &LoadedPackage, key: &str) -> String {
     known.map_or_else(|| key.to_owned(), |(_, from)| from.clone())
 }
 
-/// The module names that a file outside the plugin may have, with each of its parent directories as the Lua root.
+/// The module names that a file outside the plugin may have, with each of its parent directories as
+/// the Lua root.
 fn list_possible_modules(file: &str) -> Vec<(String, String)> {
     let Some(stem) = file.strip_suffix(".lua") else {
         return Vec::new();

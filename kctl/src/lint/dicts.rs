@@ -1,11 +1,12 @@
-//! The shared dictionaries of each version of Kong. `ngx.shared.NAME` of any other is nil unless nginx is configured to
-//! create it.
+//! The shared dictionaries of each version of Kong. `ngx.shared.NAME` of any other is nil unless
+//! nginx is configured to create it.
 
 use super::target::KongTarget;
 
-/// (name, first version, last version), from Kong's `templates/nginx_kong.lua` at the first release of each minor
-/// version, 0.9 to 3.9, and the one that its `conf_loader` adds. Includes those that depend on the node's settings.
-/// Versions are written as by [`KongTarget::number`]: 303 is 3.3, and 14 is 0.14.
+/// (name, first version, last version), from Kong's `templates/nginx_kong.lua` at the first release
+/// of each minor version, 0.9 to 3.9, and the one that its `conf_loader` adds. Includes those that
+/// depend on the node's settings. Versions are written as by [`KongTarget::number`]: 303 is 3.3,
+/// and 14 is 0.14.
 const DICTS: &[(&str, u32, u32)] = &[
     ("kong", 10, STILL_PRESENT),
     ("kong_cache", 11, 13),

@@ -1,4 +1,5 @@
-//! Loads a plugin in the isolated child, and describes its handler and schema instead of judging them.
+//! Loads a plugin in the isolated child, and describes its handler and schema instead of judging
+//! them.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
-//! The child process that runs foreign Lua. It reads one job from standard input, writes lines to standard output, and
-//! can reach nothing else. It sets its limits after reading the job and before using any of it.
+//! The child process that runs foreign Lua. It reads one job from standard input, writes lines to
+//! standard output, and can reach nothing else. It sets its limits after reading the job and before
+//! using any of it.
 //!
-//! The child is this executable again (`kctl lint-sandbox`), with none of the user's environment, no right to open files or
-//! sockets, 2 seconds of processor time and a memory limit. LuaJIT runs there as an interpreter, without ffi, io or C
-//! libraries, and counts instructions.
+//! The child is this executable again (`kctl lint-sandbox`), with none of the user's environment,
+//! no right to open files or sockets, 2 seconds of processor time and a memory limit. LuaJIT runs
+//! there as an interpreter, without ffi, io or C libraries, and counts instructions.
 
 mod evaluate;
 mod limits;

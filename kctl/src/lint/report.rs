@@ -59,7 +59,8 @@ pub struct LintReport {
     pub kong: String,
     pub priority: Option<f64>,
     pub verdict: Verdict,
-    /// Modules that Kong does not include and that a node needs before Kong can load the plugin there.
+    /// Modules that Kong does not include and that a node needs before Kong can load the plugin
+    /// there.
     pub needs: Vec<String>,
     pub errors: usize,
     pub warnings: usize,
@@ -133,7 +134,8 @@ impl LintReport {
         )])
     }
 
-    /// The report for a plugin that is refused only for its rockspec or name: that error and the findings in its files.
+    /// The report for a plugin that is refused only for its rockspec or name: that error and the
+    /// findings in its files.
     pub fn with_pack_error(error: &Fault, report: Self) -> Self {
         let refused = Self::from_pack_error(error, &report.plugin, KongTarget::default());
         let findings = refused

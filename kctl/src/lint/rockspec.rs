@@ -10,7 +10,8 @@ use kctl_shared::fault::Fault;
 use super::child;
 use super::job::{ChildMessage, Job};
 
-/// Results of earlier runs. For a repository of many plugins, packing evaluates all its rockspecs once for each plugin.
+/// Results of earlier runs. For a repository of many plugins, packing evaluates all its rockspecs
+/// once for each plugin.
 static CACHE: Mutex<BTreeMap<Source, Result<RockspecGlobals, Fault>>> = Mutex::new(BTreeMap::new());
 
 /// A rockspec's file name and text.

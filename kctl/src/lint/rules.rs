@@ -1,4 +1,5 @@
-//! The rules of the linter: stable codes with their severities. Their texts are with those of `kctl explain`.
+//! The rules of the linter: stable codes with their severities. Their texts are with those of
+//! `kctl explain`.
 
 use Severity::{Error, Note, Warning};
 use kctl_shared::codes::Code;
@@ -98,7 +99,8 @@ pub fn find(code: &Code) -> Option<&'static Rule> {
     RULES.iter().find(|r| r.code == *code)
 }
 
-/// `error`, `warning` or `note`, unless `--policy` says otherwise; `None` for codes that are no rule.
+/// `error`, `warning` or `note`, unless `--policy` says otherwise; `None` for codes that are no
+/// rule.
 pub fn default_level(code: &Code) -> Option<&'static str> {
     find(code).map(|rule| rule.severity.as_str())
 }

@@ -1,4 +1,5 @@
-//! Scans a plugin's source text without running it: which modules it requires, and what it may do to its node.
+//! Scans a plugin's source text without running it: which modules it requires, and what it may do
+//! to its node.
 //!
 //! This finds problems in code that loading does not run. A `require` is *optional* inside a
 //! `pcall`, *conditional* inside a branch, and *deferred* inside a function. A file's *key* is its
@@ -61,7 +62,8 @@ impl<'a> Sources<'a> {
             .find_map(|w| self.scans.get_key_value(w.as_str()).map(|(key, _)| *key))
     }
 
-    /// The files that the plugin cannot work without. A library may have functions and branches that never run.
+    /// The files that the plugin cannot work without. A library may have functions and branches
+    /// that never run.
     pub fn needed_files(&self) -> BTreeSet<&'a str> {
         let own = self.module_prefix().replace('.', "/");
         let mut needed = self.reachable_by(|file, require| {
@@ -89,7 +91,8 @@ impl<'a> Sources<'a> {
         pairs
     }
 
-    /// Files that Kong loads, and those that they require, at once or later, through the requires that `follows` accepts.
+    /// Files that Kong loads, and those that they require, at once or later, through the requires
+    /// that `follows` accepts.
     fn reachable_by(&self, follows: impl Fn(&str, &Require) -> bool) -> BTreeSet<&'a str> {
         let mut reachable = BTreeSet::new();
         let mut pending: Vec<&str> = ENTRY_POINTS
@@ -115,8 +118,8 @@ impl<'a> Sources<'a> {
         reachable
     }
 
-    /// All findings, without duplicates. `kong_includes` tells whether Kong includes a module that is not its own, and `has_run`
-    /// whether loading the plugin ran a file.
+    /// All findings, without duplicates. `kong_includes` tells whether Kong includes a module that
+    /// is not its own, and `has_run` whether loading the plugin ran a file.
     pub fn collect_findings(
         &self,
         kong_includes: &dyn Fn(&str) -> bool,
@@ -189,7 +192,8 @@ impl<'a> Sources<'a> {
         findings
     }
 
-    /// Returns the rule and the message for a required module, or `None` if there is nothing to say.
+    /// Returns the rule and the message for a required module, or `None` if there is nothing to
+    /// say.
     fn check_module(
         &self,
         module: &str,

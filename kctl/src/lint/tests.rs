@@ -21,7 +21,8 @@ const SCHEMA: &str =
 const HANDLER: &str = "return { PRIORITY = 7001, VERSION = '1.0.0' }";
 const NONE: [&str; 0] = [];
 
-/// All findings about a plugin. This runs in the test's process; the limits are tested through the executable.
+/// All findings about a plugin. This runs in the test's process; the limits are tested through the
+/// executable.
 fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<RawFinding> {
     let headers = files.iter().map(|(path, text)| FileHeader {
         key: format!("kong/plugins/p/{path}"),
@@ -208,7 +209,8 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
     }
 }
 
-/// A missing file, command or variable that nodes may have is no error of the plugin, however its code handles that.
+/// A missing file, command or variable that nodes may have is no error of the plugin, however its
+/// code handles that.
 #[test]
 fn files_commands_and_variables_of_nodes_are_warnings() {
     for (text, needs) in [

@@ -24,7 +24,8 @@ pub struct UpgradeCheck<'a> {
 }
 
 impl UpgradeCheck<'_> {
-    /// The report for a release. `current_kong`: another version that runs it. `group`: the releases that Kong loads with it.
+    /// The report for a release. `current_kong`: another version that runs it. `group`: the
+    /// releases that Kong loads with it.
     ///
     /// # Errors
     /// Those of starting a process.
@@ -63,7 +64,8 @@ impl UpgradeCheck<'_> {
         Ok(report.with_findings(findings))
     }
 
-    /// The report for a plugin whose files the cluster does not have. `why` and `help` become its warning.
+    /// The report for a plugin whose files the cluster does not have. `why` and `help` become its
+    /// warning.
     pub fn report_unchecked(
         self,
         plugin: &PluginName,
@@ -88,7 +90,8 @@ impl UpgradeCheck<'_> {
         }
     }
 
-    /// Sets the severity of a finding by whether the running version has it too. A policy for its rule wins.
+    /// Sets the severity of a finding by whether the running version has it too. A policy for its
+    /// rule wins.
     fn adjust_severity(self, finding: &mut Finding, current_report: Option<&LintReport>) {
         if self
             .policies
@@ -167,7 +170,8 @@ impl UpgradeCheck<'_> {
 const TRY_ONE_NODE_HELP: &str =
     "upgrade Kong on one node first, and see kctl status before you restart it";
 
-/// The files of other releases that `package` requires, directly or not. All plugins of a Kong share their modules.
+/// The files of other releases that `package` requires, directly or not. All plugins of a Kong
+/// share their modules.
 fn find_borrowed_files(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
     let others = group.iter().filter(|other| other.plugin != package.plugin);
     let files = others.flat_map(|other| {

@@ -321,7 +321,8 @@ async fn poll_until(
         })
 }
 
-/// Returns the signal that ends the command. The first Ctrl-C lets a change go on: it may be about to be rolled back.
+/// Returns the signal that ends the command. The first Ctrl-C lets a change go on: it may be about
+/// to be rolled back.
 async fn wait_for_exit_signal(client: &Client) -> Result<SignalKind, Fault> {
     let kinds = [
         SignalKind::interrupt(),

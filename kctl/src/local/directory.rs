@@ -258,8 +258,8 @@ impl Directory {
             .map_err(|error| directory_error(&path, error))
     }
 
-    /// Gives the repeat of a killed command the request id of its first run. A second undo would take the first one back, and a
-    /// second removal would fail.
+    /// Gives the repeat of a killed command the request id of its first run. A second undo would
+    /// take the first one back, and a second removal would fail.
     ///
     /// # Errors
     /// `STATE_DIR`.
@@ -301,7 +301,8 @@ impl Directory {
             .map_err(|error| directory_error(&path, error))
     }
 
-    /// Forgets the request id. The user has seen the result, so the same command again is a new one.
+    /// Forgets the request id. The user has seen the result, so the same command again is a new
+    /// one.
     pub fn end_command(&self) {
         let _none = fs::remove_file(self.unfinished_file());
     }

@@ -136,7 +136,8 @@ fn check_same_kong(
         .hint("for another Kong, set KCTL_LOCAL_DIR to another directory"))
 }
 
-/// Fails if this Kong has an agent, even a stopped one, or plugins from another `--local` directory.
+/// Fails if this Kong has an agent, even a stopped one, or plugins from another `--local`
+/// directory.
 fn check_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
     if let Ok(agent) = Config::load(Path::new(AGENT_CONFIG))
         && let Ok(agent_kong) = agent.kong()

@@ -1,8 +1,8 @@
 //! Waits until the embedded daemons of `--local` are idle.
 //!
 //! They end with the command, so no process would continue their work. Before a command, kctl
-//! finishes what a killed one has left; afterwards it waits for the command's own work. Work that is
-//! blocked by an obstacle is left to a later command.
+//! finishes what a killed one has left; afterwards it waits for the command's own work. Work that
+//! is blocked by an obstacle is left to a later command.
 
 use std::time::Duration;
 
@@ -22,18 +22,21 @@ use crate::output::warn;
 use crate::progress::{self, verdict};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long an obstacle must last until kctl leaves the work to a later command. Some pass, such as a Kong that is unready
-/// after a reload.
+/// How long an obstacle must last until kctl leaves the work to a later command. Some pass, such as
+/// a Kong that is unready after a reload.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for old workers, which a websocket can keep for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
-/// How long a command waits for the comparison of configurations. Another tool may keep undoing its repairs.
+/// How long a command waits for the comparison of configurations. Another tool may keep undoing its
+/// repairs.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an undo waits for the removals of earlier commands.
 const TIMEOUT_BEFORE_UNDO: Duration = Duration::from_secs(3);
-/// How long a change waits for the old workers that use a plugin server. Those without long requests end sooner.
+/// How long a change waits for the old workers that use a plugin server. Those without long
+/// requests end sooner.
 const OLD_SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the old workers to end, and for the heartbeat with which the member then requests the migrations.
+/// Time for the old workers to end, and for the heartbeat with which the member then requests the
+/// migrations.
 const MIGRATIONS_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finishes what a killed command has left, and tells how it ended.
@@ -133,7 +136,8 @@ pub async fn wait_for_migrations(gateway: &Kong) {
     );
 }
 
-/// Waits until the agent has ended the plugin servers of old workers, which it does after the last of them.
+/// Waits until the agent has ended the plugin servers of old workers, which it does after the last
+/// of them.
 pub async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
     let start = Instant::now();
     let limit = if effect == Effect::Changes {

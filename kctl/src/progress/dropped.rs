@@ -13,7 +13,8 @@ pub(super) async fn show(client: &Client, operations: &[OperationView]) {
     else {
         return;
     };
-    // Only a caller who may read the group's configurations gets them. An error here must not hide the operation's result.
+    // Only a caller who may read the group's configurations gets them. An error here must not hide
+    // the operation's result.
     let request = ConfigHistoryRequest {
         group: upgrade.group.clone(),
     };

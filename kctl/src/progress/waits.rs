@@ -61,7 +61,8 @@ impl WaitThrottle {
         is_due || (has_new_cause && reason != Code::IN_PROGRESS)
     }
 
-    /// Whether to print a wait now; if so, it counts as printed. An obstacle is printed for each node.
+    /// Whether to print a wait now; if so, it counts as printed. An obstacle is printed for each
+    /// node.
     pub fn should_print(&mut self, stage: &str, reason: &Code, node: &str) -> bool {
         if !is_ordinary(reason) {
             return self.printed.insert(format!("{stage} {reason} {node}"));

@@ -96,7 +96,8 @@ impl Host {
         }
     }
 
-    /// The IP address to listen on. Fails if the host is another machine: a cluster would record the mistake for good.
+    /// The IP address to listen on. Fails if the host is another machine: a cluster would record
+    /// the mistake for good.
     pub fn listen_address(&self) -> Result<IpAddr, Fault> {
         let text = self.to_string();
         let resolved = (text.as_str(), 0).to_socket_addrs();
@@ -112,7 +113,8 @@ impl Host {
             }
             Self::Ip(ip) => Ok(*ip),
             Self::Name(_) if self.is_loopback() => Ok(Ipv4Addr::LOCALHOST.into()),
-            // Other machines may resolve the name differently: Debian maps the own host name to 127.0.1.1.
+            // Other machines may resolve the name differently: Debian maps the own host name to
+            // 127.0.1.1.
             Self::Name(_) if local_addresses.iter().any(SocketAddr::is_ipv6) => {
                 Ok(Ipv6Addr::UNSPECIFIED.into())
             }

@@ -20,7 +20,8 @@ pub trait Role {
     /// Gets the machine's certificate.
     async fn join(&self) -> Result<(), Fault>;
 
-    /// Returns once the cluster confirms that the daemon works. Fails only if waiting longer is pointless.
+    /// Returns once the cluster confirms that the daemon works. Fails only if waiting longer is
+    /// pointless.
     async fn wait_until_ready(&self) -> Result<(), Fault>;
 
     /// Gives a node's agent the plugins of `--local`.
@@ -161,7 +162,8 @@ fn give_directory_to(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
     fchown(File::open(path)?, Some(uid), Some(gid))
 }
 
-/// Creates a directory and its parents, and ignores the umask. An existing directory keeps its mode.
+/// Creates a directory and its parents, and ignores the umask. An existing directory keeps its
+/// mode.
 pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());

@@ -114,7 +114,8 @@ pub fn member_config(
 #[derive(Clone, Copy, Debug)]
 pub enum NodeKind<'a> {
     Permanent(&'a NodeId),
-    /// A clone of the machine has another host name and joins by itself, so the file keeps the token.
+    /// A clone of the machine has another host name and joins by itself, so the file keeps the
+    /// token.
     Ephemeral {
         token: &'a str,
     },

@@ -54,8 +54,8 @@ impl JoinToken {
             return Ok(true);
         }
 
-        // The authority may have been replaced between the token and the certificate. Then the members still prove the
-        // one that the machine trusts.
+        // The authority may have been replaced between the token and the certificate. Then the
+        // members still prove the one that the machine trusts.
         let client = Client::new(Context {
             endpoints: self.token.members.clone(),
             ca: Some(certificates.trusted.clone()),

@@ -20,7 +20,8 @@ const SYSTEM_PATH: &str = "/usr/sbin:/sbin:/usr/bin:/bin";
 /// The description of the unit that the removal of the Debian package leaves.
 const PLACEHOLDER: &str = "kctl: placeholder";
 
-/// Checks that root calls, and waits for another `init` to end. The lock lasts until the file is dropped.
+/// Checks that root calls, and waits for another `init` to end. The lock lasts until the file is
+/// dropped.
 pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
     if !rustix::process::geteuid().is_root() {
         let fault = Fault::new(

@@ -28,7 +28,8 @@ pub enum Executable {
     Installed,
     /// `bin` has another build than the running kctl.
     Different,
-    /// The running kctl is at this path, where a daemon may not be able to read it: `~/.cargo/bin`, for example.
+    /// The running kctl is at this path, where a daemon may not be able to read it: `~/.cargo/bin`,
+    /// for example.
     Missing(PathBuf),
 }
 
@@ -44,7 +45,8 @@ pub struct Unit {
 pub enum Account {
     /// The members' system user.
     Own,
-    /// The owner of the data of an existing member. Its other files may be readable for that user only.
+    /// The owner of the data of an existing member. Its other files may be readable for that user
+    /// only.
     Owner { uid: u32, gid: u32 },
 }
 
@@ -222,7 +224,8 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
 
     plan.install(machine, &[Service::Member]);
     if let Some(units) = &machine.units {
-        // The archive's unit names no user, because an archive cannot create one. A user that a unit names stays.
+        // The archive's unit names no user, because an archive cannot create one. A user that a
+        // unit names stays.
         let needs_user = match units.get(&Service::Member) {
             Some(unit) => unit.user.is_empty() && account == Account::Own,
             None => account != Account::Own,
@@ -250,7 +253,8 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
 pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
     let mut plan = Plan::default();
 
-    // This also stores the node's spec. Without one, the boot gate would keep Kong from starting while no member answers.
+    // This also stores the node's spec. Without one, the boot gate would keep Kong from starting
+    // while no member answers.
     if !facts.is_running {
         plan.steps.push(Step::Join);
     }
@@ -258,7 +262,8 @@ pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
         plan.write(AGENT_CONFIG, text, Readers::RootOnly);
     }
     plan.steps.extend(facts.local.clone().map(Step::TakeOver));
-    // Beside a running agent the boot gate only checks, so it would reject a Kong that starts right after this command.
+    // Beside a running agent the boot gate only checks, so it would reject a Kong that starts right
+    // after this command.
     if !facts.is_running && !facts.is_kong_running {
         plan.steps.push(Step::PrepareKong);
     }

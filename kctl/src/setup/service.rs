@@ -20,7 +20,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many lines of its log explain a daemon that does not work.
 const LAST_LINES: usize = 5;
 
-/// Starts the daemon so that it outlives this command and its terminal. `user`: its user id and group id.
+/// Starts the daemon so that it outlives this command and its terminal. `user`: its user id and
+/// group id.
 pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outcome<Child> {
     // The first member prints a token, so the log is private.
     let path = service.log_file();

@@ -1,7 +1,8 @@
-//! File format, reload and tests of each Kong version: a pure function of the answer of `kong version`.
+//! File format, reload and tests of each Kong version: a pure function of the answer of
+//! `kong version`.
 //!
-//! Every rule here comes from Kong's sources at its tags. An unknown version is an error, because a guess
-//! could write a file that Kong cannot read.
+//! Every rule here comes from Kong's sources at its tags. An unknown version is an error, because a
+//! guess could write a file that Kong cannot read.
 
 mod version;
 
@@ -65,7 +66,8 @@ pub enum PreflightSupport {
     ParseAndBoot,
     /// A Kong in a scratch prefix, on the node's own database, which it only reads.
     BootOnDatabase,
-    /// Not at all: a second Kong would disturb the cluster, because it would join it or migrate its database.
+    /// Not at all: a second Kong would disturb the cluster, because it would join it or migrate its
+    /// database.
     None,
 }
 
@@ -76,11 +78,13 @@ pub struct Dialect {
     pub grammar: Grammar,
     pub reload_method: ReloadMethod,
     pub preflight_support: PreflightSupport,
-    /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's own file.
+    /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's
+    /// own file.
     pub prepared_file: Option<&'static str>,
     /// First line of an empty declarative configuration.
     pub format_version: &'static str,
-    /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has named its own.
+    /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has
+    /// named its own.
     pub bundled: Arc<BTreeSet<String>>,
 }
 
@@ -95,8 +99,8 @@ impl Dialect {
     /// The dialect for an answer of `kong version`.
     ///
     /// # Errors
-    /// `KONG_VERSION_UNKNOWN` when the answer names no version, or one that is newer than this program;
-    /// `KONG_VERSION_UNSUPPORTED` for versions that kctl cannot manage.
+    /// `KONG_VERSION_UNKNOWN` when the answer names no version, or one that is newer than this
+    /// program; `KONG_VERSION_UNSUPPORTED` for versions that kctl cannot manage.
     pub fn of(version_output: &str) -> Result<Self, Failure> {
         let version = KongVersion::parse(version_output)?;
         if let Some(reason) = unsupported_reason(version) {

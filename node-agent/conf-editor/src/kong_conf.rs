@@ -1,10 +1,12 @@
-//! Lossless editor for the kong.conf of every Kong version. It reads the file as that Kong does. It changes only two
-//! values, its own lines with the nginx settings that plugins need, and its own plugin [`servers`].
+//! Lossless editor for the kong.conf of every Kong version. It reads the file as that Kong does. It
+//! changes only two values, its own lines with the nginx settings that plugins need, and its own
+//! plugin [`servers`].
 //!
-//! Pure: bytes in, bytes out. It reads the result of every edit again, and returns an error if anything else changed.
+//! Pure: bytes in, bytes out. It reads the result of every edit again, and returns an error if
+//! anything else changed.
 //!
-//! The two values are the names in `plugins`, and `lua_package_path`, where the link directory comes before the user's own
-//! path.
+//! The two values are the names in `plugins`, and `lua_package_path`, where the link directory
+//! comes before the user's own path.
 
 mod directive;
 mod grammar;
@@ -34,14 +36,15 @@ pub use names::{intended_names, names_without_custom_plugins};
 pub use repeated::{DuplicateKey, Setting};
 pub use style::{Comments, Lists, Style};
 
-/// Largest kong.conf that is read, in bytes. Kong's own, with all its comments, has less than a tenth.
+/// Largest kong.conf that is read, in bytes. Kong's own, with all its comments, has less than a
+/// tenth.
 pub const MAX_BYTES: usize = 1 << 20;
 
 /// Kong's `lua_package_path` when there is none in `.kong_env`.
 pub const DEFAULT_LUA_PATH: &str = "./?.lua;./?/init.lua;";
 
-/// Marks a line that kctl added. Without the mark, such a line could be a user's who sets Kong's default on purpose,
-/// and removing the last name could not restore the original file.
+/// Marks a line that kctl added. Without the mark, such a line could be a user's who sets Kong's
+/// default on purpose, and removing the last name could not restore the original file.
 pub(super) const MARK: &str = "# added by kctl";
 
 /// A change of the file. Names in neither set stay.
@@ -132,7 +135,8 @@ impl KongConf {
         )
     }
 
-    /// The line in effect for `key`, joined into one line and with another value. Its comment stays.
+    /// The line in effect for `key`, joined into one line and with another value. Its comment
+    /// stays.
     pub fn line_with(&self, key: &str, value: &str) -> String {
         let Some(entry) = self.entry(key) else {
             return format!("{key} = {value}");
@@ -176,11 +180,13 @@ impl KongConf {
         }
     }
 
-    /// The file with `change` applied. Every byte outside the two values and kctl's own lines stays the same.
+    /// The file with `change` applied. Every byte outside the two values and kctl's own lines stays
+    /// the same.
     ///
     /// # Errors
-    /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`, `PLUGINS_OFF`, `PLUGINS_EMPTY`, `PLUGINS_QUOTED`, `PLUGINS_MALFORMED`,
-    /// `PLUGINS_WOULD_BE_EMPTY`, `LUA_DIR_UNUSABLE`, `CONF_EDIT_UNSAFE`. In each case, the owner must edit the file.
+    /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`, `PLUGINS_OFF`, `PLUGINS_EMPTY`, `PLUGINS_QUOTED`,
+    /// `PLUGINS_MALFORMED`, `PLUGINS_WOULD_BE_EMPTY`, `LUA_DIR_UNUSABLE`, `CONF_EDIT_UNSAFE`. In
+    /// each case, the owner must edit the file.
     pub fn edit(
         &self,
         change: &ConfChange,

@@ -1,9 +1,9 @@
-//! Lossless editor for the YAML configuration of Kong before 0.9: one list of names, and one line of the nginx
-//! configuration that the file carries.
+//! Lossless editor for the YAML configuration of Kong before 0.9: one list of names, and one line
+//! of the nginx configuration that the file carries.
 //!
-//! YAML has too many notations for the same value to edit all of them. The editor works on lines. Before and after the
-//! edit, it compares them with the result of a YAML parser. If they differ, it returns an error and leaves the file to
-//! its owner.
+//! YAML has too many notations for the same value to edit all of them. The editor works on lines.
+//! Before and after the edit, it compares them with the result of a YAML parser. If they differ, it
+//! returns an error and leaves the file to its owner.
 
 mod items;
 mod lines;
@@ -30,7 +30,8 @@ pub struct KongYml {
 
 impl KongYml {
     /// # Errors
-    /// `CONF_TOO_LARGE`, `CONF_UNPARSABLE`; `CONF_YAML_UNSAFE` for notations that cannot be edited line by line.
+    /// `CONF_TOO_LARGE`, `CONF_UNPARSABLE`; `CONF_YAML_UNSAFE` for notations that cannot be edited
+    /// line by line.
     pub fn parse(text: &[u8], key: YmlKey) -> Result<Self, Failure> {
         if text.len() > MAX_BYTES {
             return Err(too_large());
@@ -70,7 +71,8 @@ impl KongYml {
         }
     }
 
-    /// Names of the plugins as Kong reads them; `bundled` first where Kong always adds the plugins that come with it.
+    /// Names of the plugins as Kong reads them; `bundled` first where Kong always adds the plugins
+    /// that come with it.
     ///
     /// # Errors
     /// `UNMANAGED_VALUE` when the value is no list of names.

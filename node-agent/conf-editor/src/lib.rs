@@ -1,4 +1,5 @@
-//! Reads and edits the configuration file of every Kong version, without changing another byte. Pure.
+//! Reads and edits the configuration file of every Kong version, without changing another byte.
+//! Pure.
 //!
 //! | Module | Job |
 //! |---|---|

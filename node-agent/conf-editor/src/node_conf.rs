@@ -42,7 +42,8 @@ impl NodeConf {
         }
     }
 
-    /// All settings of a kong.conf; none of a kong.yml, which is never rendered and so never compared.
+    /// All settings of a kong.conf; none of a kong.yml, which is never rendered and so never
+    /// compared.
     pub fn to_map(&self) -> BTreeMap<String, String> {
         self.as_conf().map(KongConf::to_map).unwrap_or_default()
     }

@@ -1,6 +1,6 @@
-//! Tests the editor on files like Kong's default ones. Kong's own files are not part of this repository. To test them
-//! too, set `KCTL_TEST_CONFS` to a directory with `kong-VERSION.conf.default` and `kong-VERSION.yml` files, as in
-//! Kong's repository at its tags.
+//! Tests the editor on files like Kong's default ones. Kong's own files are not part of this
+//! repository. To test them too, set `KCTL_TEST_CONFS` to a directory with
+//! `kong-VERSION.conf.default` and `kong-VERSION.yml` files, as in Kong's repository at its tags.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -75,7 +75,8 @@ fn assert_edits_are_reversible(path: &Path, text: &[u8], grammar: Grammar) {
     // The first name only adds lines.
     let with_one = edit(text, &["hello-world"], &[], None);
     let (removed, added) = diff_lines(text, &with_one);
-    // YAML needs a key and an item. Kong 0.9.0 allows no comment after a list, so the mark gets a line too.
+    // YAML needs a key and an item. Kong 0.9.0 allows no comment after a list, so the mark gets a
+    // line too.
     let fits_one_line =
         matches!(grammar, Grammar::Conf(style) if style.comments != Comments::FirstButNotInLists);
     let max_added = if fits_one_line { 1 } else { 2 };

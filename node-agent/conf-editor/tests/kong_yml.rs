@@ -1,4 +1,5 @@
-//! Tests the editor for the kong.yml of Kong before 0.9: it changes only what it should, or returns an error.
+//! Tests the editor for the kong.yml of Kong before 0.9: it changes only what it should, or returns
+//! an error.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

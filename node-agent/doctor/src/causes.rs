@@ -12,8 +12,9 @@ use kctl_shared::codes::Code;
 
 use super::{Finding, Repair, Severity};
 
-/// Codes in the order in which Kong itself would hit the problems: executable, configuration file, environment, disk,
-/// database, plugins in use, plugin files, loading them, processes, their answers.
+/// Codes in the order in which Kong itself would hit the problems: executable, configuration file,
+/// environment, disk, database, plugins in use, plugin files, loading them, processes, their
+/// answers.
 const LAYERS: &[&[Code]] = &[
     EXECUTABLE,
     &[
@@ -140,7 +141,8 @@ const SYMPTOMS: &[Code] = &[
 /// The steps at which a change of kong.conf can be stuck.
 const STUCK_CHANGE: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED];
 
-/// Whether `cause` explains `effect`. If both have a subject and the cause is about a plugin, the subjects must match.
+/// Whether `cause` explains `effect`. If both have a subject and the cause is about a plugin, the
+/// subjects must match.
 fn explains(cause: &Finding, effect: &Finding) -> bool {
     let code = &effect.code;
     let is_symptom = SYMPTOMS.contains(code);
@@ -316,7 +318,8 @@ pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
         ))
     });
 
-    // Start at the end: a finding that its consequences turn into an error turns its own cause into one too.
+    // Start at the end: a finding that its consequences turn into an error turns its own cause into
+    // one too.
     for effect in (0..findings.len()).rev() {
         // Only an earlier finding can be a cause, so there are no cycles.
         let Some(cause) = (0..effect).find(|cause| explains(&findings[*cause], &findings[effect]))

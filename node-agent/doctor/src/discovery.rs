@@ -1,7 +1,7 @@
 //! Finds the Kong of a machine that is being set up, and the systemd unit that starts it.
 //!
-//! The result goes into the agent's configuration. So this takes more evidence into account than [`locate`], which
-//! guesses at each start, and it fails where the evidence contradicts a guess.
+//! The result goes into the agent's configuration. So this takes more evidence into account than
+//! [`locate`], which guesses at each start, and it fails where the evidence contradicts a guess.
 //!
 //! For each path, the first of these counts: the user's option, the start command in the unit, the
 //! command line of a process above Kong's master, and Kong's default.
@@ -199,7 +199,8 @@ fn check_title(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The prefix that the file names, if Kong has used it. So a kong.conf is enough to choose one of several Kongs.
+/// The prefix that the file names, if Kong has used it. So a kong.conf is enough to choose one of
+/// several Kongs.
 fn prefix_of(conf: &Path) -> Option<PathBuf> {
     let dialect = Dialect::default();
     let written = ConfFile::read(conf, dialect.grammar)
@@ -212,7 +213,8 @@ fn prefix_of(conf: &Path) -> Option<PathBuf> {
 
 /// The unit of the running Kong, else the one of Kong's package.
 fn find_unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<Unit> {
-    // A Kong from a shell is in the unit of that shell, such as ssh.service, which must not get the boot gate.
+    // A Kong from a shell is in the unit of that shell, such as ssh.service, which must not get the
+    // boot gate.
     let running = tree.and_then(|tree| {
         let master = tree.master.pid;
         Unit::of_process(master)
@@ -253,7 +255,8 @@ fn find_executable(
         .hint("install Kong first, or name its executable with --kong"))
 }
 
-/// The kong.conf of a Kong whose start command is not visible: the usual one, unless the running settings contradict it.
+/// The kong.conf of a Kong whose start command is not visible: the usual one, unless the running
+/// settings contradict it.
 async fn guess_conf(location: &KongLocation, is_running: bool) -> Result<PathBuf, Fault> {
     let usual = location.conf.display();
     if !location.conf.is_file() {
@@ -276,7 +279,8 @@ async fn guess_conf(location: &KongLocation, is_running: bool) -> Result<PathBuf
     }
 }
 
-/// Whether Kong runs with every value of the file. This needs none of Kong's commands, which take seconds.
+/// Whether Kong runs with every value of the file. This needs none of Kong's commands, which take
+/// seconds.
 fn runs_as_written(location: &KongLocation) -> Option<bool> {
     let dialect = Dialect::default();
     let written = ConfFile::read(&location.conf, dialect.grammar)

@@ -1,8 +1,9 @@
 //! What the doctor has observed on a node: the input of [`super::diagnose`].
 //!
-//! Kong's settings appear in three forms. [`Conf`] is kong.conf as written. [`PreparedConf`] is what
-//! the last `kong prepare` has rendered into the prefix, which the next reload loads. [`Api`] has
-//! what the running Kong reports. The methods at the end word the advice that many checks share.
+//! Kong's settings appear in three forms. [`Conf`] is kong.conf as written. [`PreparedConf`] is
+//! what the last `kong prepare` has rendered into the prefix, which the next reload loads. [`Api`]
+//! has what the running Kong reports. The methods at the end word the advice that many checks
+//! share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -37,7 +38,8 @@ pub struct Facts {
     pub conf_path: PathBuf,
     pub conf_source: ConfSource,
     pub prefix: PathBuf,
-    /// The folder that Kong runs in, or would be started in. Relative entries of its Lua path start there.
+    /// The folder that Kong runs in, or would be started in. Relative entries of its Lua path start
+    /// there.
     pub directory: PathBuf,
     /// The dialect of this Kong, or of the newest known one if its version is unknown.
     pub dialect: Dialect,
@@ -57,13 +59,14 @@ pub struct Facts {
     pub lua_errors: BTreeMap<String, RecentLuaErrors>,
     /// Workers that ended abnormally in the last minute.
     pub crashes: Vec<Crash>,
-    /// The files of every plugin that is listed or in use, and neither bundled with Kong nor external.
+    /// The files of every plugin that is listed or in use, and neither bundled with Kong nor
+    /// external.
     pub plugins: BTreeMap<String, PluginFiles>,
     pub servers: PluginServers,
     /// Bundled plugins with another copy on the user's own Lua path.
     pub shadowed: BTreeMap<String, PathBuf>,
-    /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins that failed before.
-    /// `None`: there was no trial.
+    /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins
+    /// that failed before. `None`: there was no trial.
     pub load_failures: Option<Vec<LoadFailure>>,
     /// Why there was no trial, or only a part of it.
     pub untested: Option<Failure>,
@@ -88,7 +91,8 @@ pub struct Conf {
     pub values: BTreeMap<String, String>,
     /// The file itself; `None` for a kong.yml.
     pub text: Option<KongConf>,
-    /// Plugins that only an overridden `lua_package_path` line leads to, each with that line's number.
+    /// Plugins that only an overridden `lua_package_path` line leads to, each with that line's
+    /// number.
     pub overridden_path_lines: BTreeMap<String, usize>,
     pub lua_path: String,
     /// Whether the file is newer than `.kong_env`.
@@ -102,7 +106,8 @@ pub struct Conf {
 pub struct RenderedKeys {
     /// Keys Kong knows.
     pub known: BTreeSet<String>,
-    /// Keys whose running value differs from the one rendered from this file, without `plugins` and `lua_package_path`.
+    /// Keys whose running value differs from the one rendered from this file, without `plugins` and
+    /// `lua_package_path`.
     pub differing: BTreeSet<String>,
 }
 
@@ -221,7 +226,8 @@ pub struct PluginFiles {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimilarName {
     pub name: String,
-    /// The same plugin in another spelling, such as the name of its rock. If false, it may be a different plugin.
+    /// The same plugin in another spelling, such as the name of its rock. If false, it may be a
+    /// different plugin.
     pub is_same_plugin: bool,
 }
 
@@ -287,7 +293,8 @@ impl Conf {
 }
 
 impl PluginFiles {
-    /// Whether some of its files may be on this node, also under another name or outside the Lua path.
+    /// Whether some of its files may be on this node, also under another name or outside the Lua
+    /// path.
     pub fn may_exist(&self) -> bool {
         let lists = [&self.handlers, &self.schemas, &self.dangling, &self.folders];
         let has_near_miss =
@@ -351,7 +358,8 @@ impl Facts {
         Some(names)
     }
 
-    /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is reliable.
+    /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is
+    /// reliable.
     pub fn has_unsupported_version(&self) -> bool {
         let Some(Err(failure)) = &self.version else {
             return false;

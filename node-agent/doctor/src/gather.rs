@@ -1,7 +1,8 @@
-//! Collects facts about a node from files, processes, APIs and scratch Kongs. Changes nothing that runs and decides
-//! nothing.
+//! Collects facts about a node from files, processes, APIs and scratch Kongs. Changes nothing that
+//! runs and decides nothing.
 //!
-//! Every probe has a time limit, so gathering always ends. Facts that could not be checked are marked as such.
+//! Every probe has a time limit, so gathering always ends. Facts that could not be checked are
+//! marked as such.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod location;
@@ -199,7 +200,8 @@ fn describe_conf(
     .with_text(&file.conf, lines)
 }
 
-/// Whether the value in `.kong_env` can be compared with the file's. Listeners may differ in text but mean the same.
+/// Whether the value in `.kong_env` can be compared with the file's. Listeners may differ in text
+/// but mean the same.
 fn is_comparable(key: &str) -> bool {
     !key.ends_with("_listen")
 }
@@ -213,8 +215,8 @@ pub(crate) fn normalize_switch(value: &str) -> &str {
     }
 }
 
-/// Configuration files beside this one, and in Kong's default places, that match the running settings where this one
-/// does not.
+/// Configuration files beside this one, and in Kong's default places, that match the running
+/// settings where this one does not.
 fn find_better_matches(
     path: &Path,
     values: &BTreeMap<String, String>,
@@ -342,7 +344,8 @@ fn describe_processes(
     }
 }
 
-/// Finds why Kong's master cannot write to the prefix. If Kong is down, assumes this process's user.
+/// Finds why Kong's master cannot write to the prefix. If Kong is down, assumes this process's
+/// user.
 fn find_write_obstacle(prefix: &Path, processes: &Processes) -> Option<String> {
     let user = match processes.state {
         State::Running | State::Suspended => processes.user,
@@ -376,7 +379,8 @@ async fn query_apis(location: &KongLocation, env: &KongEnv) -> Api {
     api
 }
 
-/// What the configurations are attached to, for each plugin that is in use but not both loaded and listed.
+/// What the configurations are attached to, for each plugin that is in use but not both loaded and
+/// listed.
 async fn find_uses(
     location: &KongLocation,
     env: &KongEnv,

@@ -1,11 +1,12 @@
-//! Finds what is wrong with a Kong node and how to fix it, root causes first. Needs no control plane and no agent.
+//! Finds what is wrong with a Kong node and how to fix it, root causes first. Needs no control
+//! plane and no agent.
 //!
 //! ```text
 //! gather (shell: files, processes, APIs, scratch Kongs) ──▶ Facts ──▶ diagnose (pure) ──▶ findings ──▶ repair (shell)
 //! ```
 //!
-//! `checks/` has one file for each family of checks. [`causes`] links consequences to their cause. [`discovery`] uses
-//! the same facts to find the Kong of a machine that is being set up.
+//! `checks/` has one file for each family of checks. [`causes`] links consequences to their cause.
+//! [`discovery`] uses the same facts to find the Kong of a machine that is being set up.
 
 pub mod causes;
 mod checks;
@@ -63,7 +64,8 @@ pub struct Finding {
     pub fix: String,
     /// `--fix` can repair it.
     pub can_fix: bool,
-    /// `--fix` asks first, or needs `--yes`: the repair removes something, or may not be what the user meant.
+    /// `--fix` asks first, or needs `--yes`: the repair removes something, or may not be what the
+    /// user meant.
     pub asks: bool,
     /// Code of the finding that this one follows from.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -171,7 +173,8 @@ impl Finding {
         self
     }
 
-    /// Shows Kong's words in the message of `failure` as a quotation, and a message without any as a detail.
+    /// Shows Kong's words in the message of `failure` as a quotation, and a message without any as
+    /// a detail.
     #[must_use]
     pub fn because(self, failure: &Failure) -> Self {
         match kctl_node_agent::gateway::logs::kong_messages::find_quotation(&failure.message) {

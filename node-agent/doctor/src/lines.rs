@@ -1,5 +1,6 @@
-//! Reads kong.conf line by line as a person would, so that the checks can compare that with what Kong
-//! reads. For example, Kong cuts a value at any `#`, while a person sees no comment in `summer#26`.
+//! Reads kong.conf line by line as a person would, so that the checks can compare that with what
+//! Kong reads. For example, Kong cuts a value at any `#`, while a person sees no comment in
+//! `summer#26`.
 
 use kctl_conf_editor::kong_conf::intended_names;
 
@@ -16,7 +17,8 @@ pub struct Line {
     pub value: String,
     /// Whether a `#` ends the value.
     pub has_comment: bool,
-    /// The value with its `#` escaped, if Kong would take a `#` inside it for the start of a comment.
+    /// The value with its `#` escaped, if Kong would take a `#` inside it for the start of a
+    /// comment.
     pub escaped_value: Option<String>,
 }
 

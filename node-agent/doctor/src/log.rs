@@ -30,8 +30,8 @@ pub fn read(paths: &[PathBuf]) -> LogMessages {
 fn parse(text: &str) -> LogMessages {
     let mut messages = LogMessages::default();
     let entries = entry::entries(text);
-    // `kong` commands that test a configuration write to the same file. Only messages of the master are
-    // about a reload, and only a log at the level `notice` tells which process that is.
+    // `kong` commands that test a configuration write to the same file. Only messages of the master
+    // are about a reload, and only a log at the level `notice` tells which process that is.
     let mut reloading_pid = None;
     let has_notices = entries.iter().any(|entry| entry.level == Level::Notice);
     // Workers of an earlier configuration log its errors until they end.

@@ -131,8 +131,8 @@ pub fn is_lua_path_from_environment(facts: &Facts) -> bool {
     difference(facts).lua_path && origin(facts) == Origin::Environment
 }
 
-/// Keys whose values come from the environment that starts Kong and must be passed to Kong's commands. Settings that
-/// Kong rejects are left out.
+/// Keys whose values come from the environment that starts Kong and must be passed to Kong's
+/// commands. Settings that Kong rejects are left out.
 pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
     let difference = difference(facts);
     let mut keys: BTreeSet<String> = match origin(facts) {

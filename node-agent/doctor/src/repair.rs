@@ -1,4 +1,5 @@
-//! Carries out the repairs of findings, with the agent's own code for editing, preparing, reloading and proving.
+//! Carries out the repairs of findings, with the agent's own code for editing, preparing, reloading
+//! and proving.
 //!
 //! 1. Fix permissions, pid files and processes.
 //! 2. Run migrations, if the user permits that.
@@ -46,8 +47,8 @@ const MAX_LEFT_OUT: usize = 5;
 /// How many further mistakes are corrected that only appear after a correction.
 const MAX_FOLLOW_UP_CORRECTIONS: usize = 5;
 
-/// Carries out the repairs of `findings`; `migrate` permits the one that changes the database. Returns the errors of
-/// plugins that a repair had added to the list and that were left out again.
+/// Carries out the repairs of `findings`; `migrate` permits the one that changes the database.
+/// Returns the errors of plugins that a repair had added to the list and that were left out again.
 ///
 /// # Errors
 /// The first repair that failed; those before it are done.
@@ -120,7 +121,8 @@ fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
     }
 }
 
-/// Gives Kong's user the prefix and the files that Kong has rendered there. Other files may be keys of root.
+/// Gives Kong's user the prefix and the files that Kong has rendered there. Other files may be keys
+/// of root.
 fn give_prefix(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
     let directory = Place::inside(prefix)?;
     directory.check_writable()?;
@@ -227,8 +229,8 @@ impl<'a> Repairer<'a> {
         edited_conf.edit(&change, &self.managed_path)
     }
 
-    /// Corrects mistakes that only appear after a correction, such as quotation marks after a misspelt key. The file
-    /// would not load with them. Mistakes that need consent stay.
+    /// Corrects mistakes that only appear after a correction, such as quotation marks after a
+    /// misspelt key. The file would not load with them. Mistakes that need consent stay.
     fn correct_follow_up_mistakes(&self, mut text: Vec<u8>) -> Vec<u8> {
         for _ in 0..MAX_FOLLOW_UP_CORRECTIONS {
             let Some(edits) = self.find_automatic_edits(&text) else {
@@ -239,7 +241,8 @@ impl<'a> Repairer<'a> {
         text
     }
 
-    /// Runs the checks of kong.conf on `text`. Returns the first repair of lines that needs no consent.
+    /// Runs the checks of kong.conf on `text`. Returns the first repair of lines that needs no
+    /// consent.
     fn find_automatic_edits(&self, text: &[u8]) -> Option<Vec<LineEdit>> {
         let parsed = NodeConf::parse(text, self.facts.dialect.grammar).ok()?;
         let conf = self
@@ -259,8 +262,8 @@ impl<'a> Repairer<'a> {
             })
     }
 
-    /// The file without the plugin that Kong rejects, if the node never had it and nothing uses it. Such a plugin comes
-    /// from a line that Kong ignored until now.
+    /// The file without the plugin that Kong rejects, if the node never had it and nothing uses it.
+    /// Such a plugin comes from a line that Kong ignored until now.
     fn drop_new_missing_plugin(&self, text: &[u8], failure: &Failure) -> Option<Vec<u8>> {
         let name = find_plugin_name(&failure.message)?;
         let conf = NodeConf::parse(text, self.facts.dialect.grammar).ok()?;

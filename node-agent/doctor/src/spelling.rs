@@ -1,5 +1,5 @@
-//! Matches plugin names that are not spelled like their folders: as a rock, a module or a file, in another letter case,
-//! or with `_` for `-`.
+//! Matches plugin names that are not spelled like their folders: as a rock, a module or a file, in
+//! another letter case, or with `_` for `-`.
 #![deny(clippy::disallowed_methods)]
 
 use super::facts::SimilarName;

@@ -1,7 +1,8 @@
-//! Takes the node out of its load balancer before Kong is briefly unavailable, and brings it back afterwards.
+//! Takes the node out of its load balancer before Kong is briefly unavailable, and brings it back
+//! afterwards.
 //!
-//! Draining is an action of the reconciler. `DrainState` in the ledger is durable, so an agent that is killed between
-//! drain and undrain still brings its node back. A drained node is not verified.
+//! Draining is an action of the reconciler. `DrainState` in the ledger is durable, so an agent that
+//! is killed between drain and undrain still brings its node back. A drained node is not verified.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -54,7 +55,8 @@ impl Balancer {
 }
 
 impl Agent {
-    /// Drains the node. If that fails, nothing is changed and the plugins keep waiting for their reload.
+    /// Drains the node. If that fails, nothing is changed and the plugins keep waiting for their
+    /// reload.
     pub(super) async fn drain(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
         // Write this first: after a crash during the hook, the node may be in either state.
         self.ledger.update("ledger.draining", |record| {

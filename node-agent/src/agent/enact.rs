@@ -53,13 +53,15 @@ impl Agent {
             record.last_reload = Some(Timestamp::now());
         });
 
-        // Read the rollback target only now: placing the files may have moved it to another link directory.
+        // Read the rollback target only now: placing the files may have moved it to another link
+        // directory.
         let before = self.ledger.record().proven.clone();
         let outcome = self
             .change_kong(plugins, &wanted, &before, spec, observed)
             .await;
 
-        // A shared tree holds one release of a plugin, so a failure has to restore the former one there.
+        // A shared tree holds one release of a plugin, so a failure has to restore the former one
+        // there.
         if outcome.is_err() {
             self.restore_shared_trees(&before).await;
         }
@@ -74,8 +76,8 @@ impl Agent {
 
     /// Lets the gateway change Kong, and publishes each of its steps.
     ///
-    /// The last step, the *proof*, checks that Kong runs `wanted`. It can take long if the release keeps
-    /// Kong from answering. So once a newer spec reverts the change, the proof is cut short.
+    /// The last step, the *proof*, checks that Kong runs `wanted`. It can take long if the release
+    /// keeps Kong from answering. So once a newer spec reverts the change, the proof is cut short.
     async fn change_kong(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
@@ -189,7 +191,8 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) -> Result<WantedPlugins, EnactError> {
-        // Verify the files again right before they get onto the Lua path, not only when they are placed.
+        // Verify the files again right before they get onto the Lua path, not only when they are
+        // placed.
         for (name, release) in &wanted.listed {
             let is_running = observed.proven.listed.get(name) == Some(release);
             if !is_running && let Err(fault) = self.check_signature(spec, name, &release.digest) {
@@ -230,8 +233,8 @@ impl Agent {
                 self.give_up(plugins, &failure)
             }
             EnactError::RollbackPending(failure) => {
-                // Do not insist on a rollback to releases that were only arranged. They may never load, and
-                // the rollback would then block the next fix.
+                // Do not insist on a rollback to releases that were only arranged. They may never
+                // load, and the rollback would then block the next fix.
                 self.ledger.update("ledger.put-back-due", |record| {
                     record.rollback_due = !record.next_start.is_awaited()
                 });
@@ -279,7 +282,8 @@ impl Agent {
             tracing::warn!(failure = %why, "could not restore the previous configuration yet");
         }
         let why = observed.repairs_stopped.as_ref().unwrap_or(&why);
-        // The plugins of the unproven reload wait, and so do the operations that the rollback holds up.
+        // The plugins of the unproven reload wait, and so do the operations that the rollback holds
+        // up.
         for (plugin, wanted) in spec.into_iter().flat_map(|spec| &spec.plugins) {
             if observed.kong.unproven.contains(plugin.as_str()) || !wanted.operation.is_empty() {
                 self.ledger.update_in_memory(|record| {
@@ -292,8 +296,9 @@ impl Agent {
         tokio::time::sleep(IDLE_INTERVAL).await;
     }
 
-    /// Installs files into shared trees. A tree holds one release of a plugin: before a new one replaces the running
-    /// one, the running configuration is linked to the agent's own copies, so that a rollback still finds its files.
+    /// Installs files into shared trees. A tree holds one release of a plugin: before a new one
+    /// replaces the running one, the running configuration is linked to the agent's own copies, so
+    /// that a rollback still finds its files.
     async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces_loaded_files(wanted, &before) {

@@ -90,8 +90,8 @@ impl Agent {
         }
     }
 
-    /// Checks that Kong loads without the files. The earlier preflight without the plugin could still find its modules
-    /// if their tree is on the Lua path anyway, so this one hides them.
+    /// Checks that Kong loads without the files. The earlier preflight without the plugin could
+    /// still find its modules if their tree is on the Lua path anyway, so this one hides them.
     pub(super) async fn ensure_files_not_required(
         &mut self,
         plugin: &PluginName,

@@ -74,7 +74,8 @@ impl ProofCache {
             ));
         }
 
-        // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected it.
+        // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected
+        // it.
         if kong.prepared_plugins.is_some() && kong.prepared_link_dir != proven.link_dir {
             self.last_proof = None;
         }

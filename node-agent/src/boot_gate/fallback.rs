@@ -1,7 +1,7 @@
 //! The fallback: a directory of `kctl plugin export`, for a container that reaches no member.
 //!
-//! Its releases are placed like fetched ones. So the agent later upgrades or removes them as usual. A release that the
-//! group still has needs no reload.
+//! Its releases are placed like fetched ones. So the agent later upgrades or removes them as usual.
+//! A release that the group still has needs no reload.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -14,7 +14,8 @@ use crate::config::Config;
 use crate::gateway::WantedPlugins;
 use crate::packages::Packages;
 
-/// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts together.
+/// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts
+/// together.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the boot gate needs to fetch releases.
@@ -30,8 +31,9 @@ pub(super) struct Files<'a> {
 }
 
 impl Files<'_> {
-    /// Provides every release of `wanted`. Where the options allow it, a plugin whose release is unavailable keeps its `former`
-    /// one if those files are intact, and otherwise leaves `wanted`. Returns the unavailable releases, as `NAME VERSION`.
+    /// Provides every release of `wanted`. Where the options allow it, a plugin whose release is
+    /// unavailable keeps its `former` one if those files are intact, and otherwise leaves `wanted`.
+    /// Returns the unavailable releases, as `NAME VERSION`.
     pub(super) async fn provide(
         &self,
         wanted: &mut WantedPlugins,
@@ -59,7 +61,8 @@ impl Files<'_> {
         Ok(missing_releases)
     }
 
-    /// Verifies the files of a release by their hash, and fetches them if they are missing or changed.
+    /// Verifies the files of a release by their hash, and fetches them if they are missing or
+    /// changed.
     async fn ensure_release(
         &self,
         plugin: &PluginName,

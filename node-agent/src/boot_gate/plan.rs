@@ -17,8 +17,8 @@ pub struct BootPlan {
     pub notes: Vec<String>,
 }
 
-/// Follows the spec. Plugins that the spec does not name, and those that failed on this node, keep their last proven
-/// release. `conf_plugins` is the `plugins` setting of kong.conf.
+/// Follows the spec. Plugins that the spec does not name, and those that failed on this node, keep
+/// their last proven release. `conf_plugins` is the `plugins` setting of kong.conf.
 pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
     let not_in_spec = record
@@ -65,14 +65,16 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
     plan
 }
 
-/// Records that kong.conf has `wanted` now. The agent then proves all of it at once, and does not try the plugins one by one.
+/// Records that kong.conf has `wanted` now. The agent then proves all of it at once, and does not
+/// try the plugins one by one.
 pub fn record_arranged(
     record: &mut LedgerState,
     spec: &NodeSpec,
     wanted: &WantedPlugins,
     is_ephemeral: bool,
 ) {
-    // The supervisor of a permanent node may still start the prepared configuration, so only a running Kong proves a removal.
+    // The supervisor of a permanent node may still start the prepared configuration, so only a
+    // running Kong proves a removal.
     let removes_plugin = record
         .proven
         .listed
@@ -88,8 +90,8 @@ pub fn record_arranged(
     record.proven = wanted.clone();
 }
 
-/// As [`plan`], but a restarted container gets the same plugins as a new one. It keeps none that the spec does not name,
-/// and takes the group's release of a plugin that the user has listed too.
+/// As [`plan`], but a restarted container gets the same plugins as a new one. It keeps none that
+/// the spec does not name, and takes the group's release of a plugin that the user has listed too.
 pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     let mut plan = plan(spec, record, &[]);
     plan.wanted
@@ -98,8 +100,8 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     plan
 }
 
-/// Takes the plugins of the fallback. With `best_effort`, the releases of an earlier start replace them, unless that start
-/// used a fallback too.
+/// Takes the plugins of the fallback. With `best_effort`, the releases of an earlier start replace
+/// them, unless that start used a fallback too.
 pub fn without_spec(
     record: &LedgerState,
     fallback: Option<&Fallback>,

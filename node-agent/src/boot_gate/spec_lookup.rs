@@ -28,7 +28,8 @@ use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::session::{Downloads, Identity, Session};
 
-/// How long an ephemeral node tries to get a certificate, and then a session, before it starts without.
+/// How long an ephemeral node tries to get a certificate, and then a session, before it starts
+/// without.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The outcome of asking for the spec. The spec itself is in the ledger.
@@ -74,7 +75,8 @@ impl NoSpecReason {
 
 /// Records the node's spec in the ledger, if a member gives one within `wait`.
 ///
-/// An ephemeral node registers if it can, because running operations then wait for it. But it does not depend on that.
+/// An ephemeral node registers if it can, because running operations then wait for it. But it does
+/// not depend on that.
 pub(super) async fn look_up_spec(
     config: &Config,
     wait: Duration,
@@ -140,8 +142,8 @@ pub(super) async fn look_up_spec(
     }
 }
 
-/// Registers the node and records its spec, and changes nothing about Kong. From then on the boot gate passes even if no member
-/// answers. Waits for a member without a time limit.
+/// Registers the node and records its spec, and changes nothing about Kong. From then on the boot
+/// gate passes even if no member answers. Waits for a member without a time limit.
 ///
 /// # Errors
 /// `AGENT_RUNNING`, `STATE_DIR`, and why the control plane rejects the token or the node.
@@ -218,8 +220,8 @@ async fn register(
     }
 }
 
-/// Opens a session until the spec arrives. A rejected agent keeps asking for all of `wait`, because it may be accepted or join
-/// again meanwhile. Adds the members to `sources`.
+/// Opens a session until the spec arrives. A rejected agent keeps asking for all of `wait`, because
+/// it may be accepted or join again meanwhile. Adds the members to `sources`.
 async fn receive_spec(
     config: &Config,
     certificates: Certificates,

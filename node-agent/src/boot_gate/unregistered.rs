@@ -1,5 +1,5 @@
-//! Gets the spec and the files for an ephemeral node without registering it. That needs no write to the log, so any one member
-//! can answer, and the join token serves in place of a certificate.
+//! Gets the spec and the files for an ephemeral node without registering it. That needs no write to
+//! the log, so any one member can answer, and the join token serves in place of a certificate.
 
 use std::path::Path;
 use std::time::Duration;
@@ -94,7 +94,8 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
     Ok(members.all().into_iter().map(source).collect())
 }
 
-/// Asks until a member answers or `deadline` has passed, and at least once. Moves that member to the front of `sources`.
+/// Asks until a member answers or `deadline` has passed, and at least once. Moves that member to
+/// the front of `sources`.
 pub(super) async fn request_spec(
     sources: &mut [BootSource],
     deadline: Instant,
@@ -112,7 +113,8 @@ pub(super) async fn request_spec(
     }
 }
 
-/// Tells the leader that Kong did not start. Asks all members at once, because one that is down would take all the time.
+/// Tells the leader that Kong did not start. Asks all members at once, because one that is down
+/// would take all the time.
 ///
 /// # Errors
 /// Why no leader has taken the report.

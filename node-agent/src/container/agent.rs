@@ -18,11 +18,13 @@ use crate::config::Config;
 use crate::gateway::process::supervised::Stream;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// The pause doubles up to this, which is below the silence after which operations go on without the node.
+/// The pause doubles up to this, which is below the silence after which operations go on without
+/// the node.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// An agent that has run this long resets the backoff.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
-/// How long to wait for a killed agent. An agent that hangs in the kernel must not keep the container alive.
+/// How long to wait for a killed agent. An agent that hangs in the kernel must not keep the
+/// container alive.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -45,8 +47,8 @@ enum State {
 }
 
 impl AgentProcess {
-    /// Prepares the agent. It gets Kong's environment, except the variables in `moved`, whose values
-    /// have moved into the copy of kong.conf.
+    /// Prepares the agent. It gets Kong's environment, except the variables in `moved`, whose
+    /// values have moved into the copy of kong.conf.
     ///
     /// # Errors
     /// `INTERNAL` if `/proc` is missing.
@@ -124,8 +126,8 @@ impl AgentProcess {
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
     }
 
-    /// Kills the agent, so that it sends no further report. It can repeat every durable step. The future ends when
-    /// the agent's state directory is free.
+    /// Kills the agent, so that it sends no further report. It can repeat every durable step. The
+    /// future ends when the agent's state directory is free.
     pub fn kill(self) -> impl Future<Output = ()> + use<> {
         let killed_pid = match self.state {
             State::Running { pid, .. } => rustix::process::kill_process(pid, Signal::KILL)

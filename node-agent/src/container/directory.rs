@@ -29,7 +29,8 @@ const HINT: &str = "set KCTL_DIR to a writable directory that only this containe
 pub struct Directory(PathBuf);
 
 impl Directory {
-    /// Takes `KCTL_DIR`, else the directory of `copy-to` if it is writable, else one in the temporary directory.
+    /// Takes `KCTL_DIR`, else the directory of `copy-to` if it is writable, else one in the
+    /// temporary directory.
     ///
     /// # Errors
     /// `STATE_DIR`, `LUA_DIR_UNUSABLE`.

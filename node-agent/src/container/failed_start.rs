@@ -36,7 +36,8 @@ const HINT: &str = "start a member, and then this container again; \
 /// Time limit for `kong version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the command wrote to its standard error, except about requests: clients choose parts of that.
+/// What the command wrote to its standard error, except about requests: clients choose parts of
+/// that.
 #[derive(Debug)]
 pub struct Stderr(String);
 
@@ -102,7 +103,8 @@ fn first_quoted(text: &str) -> Option<&str> {
     text.split('"').nth(1).filter(|name| !name.is_empty())
 }
 
-/// Reports the failure if a plugin caused it. If the container may lack plugins, also logs that as its last line.
+/// Reports the failure if a plugin caused it. If the container may lack plugins, also logs that as
+/// its last line.
 pub async fn explain(config: &Config, prepared: &BootOutcome, stderr: &Stderr) {
     if let Some(culprit) = stderr.find_culprit(&prepared.plugins) {
         report_culprit(config, prepared, stderr, culprit).await;

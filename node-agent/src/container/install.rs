@@ -1,4 +1,5 @@
-//! `copy-to`: puts this executable and a hook for bash into a volume, so that Kong's image needs no change.
+//! `copy-to`: puts this executable and a hook for bash into a volume, so that Kong's image needs no
+//! change.
 
 use std::ffi::OsString;
 use std::fs::{File, Permissions};

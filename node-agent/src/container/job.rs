@@ -1,9 +1,9 @@
 //! Watches a job whose plugins are incomplete or do not load. A job is a container's command that
 //! does not run Kong in the foreground.
 //!
-//! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db` in Kong's chart does, would
-//! fail forever, even after the members have returned or the plugin was replaced. So `run` ends it, and its next start asks the
-//! members again.
+//! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db`
+//! in Kong's chart does, would fail forever, even after the members have returned or the plugin was
+//! replaced. So `run` ends it, and its next start asks the members again.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Kong's settings in a container: the user's kong.conf, if there is one, and `KONG_…` variables.
 //!
-//! A variable overrides kong.conf, so the settings that kctl changes move from their variables into a copy of that file.
-//! The agent edits the copy and does not get these variables. Kong starts with the user's command and file, and gets the
-//! edited values as variables.
+//! A variable overrides kong.conf, so the settings that kctl changes move from their variables into
+//! a copy of that file. The agent edits the copy and does not get these variables. Kong starts with
+//! the user's command and file, and gets the edited values as variables.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -118,7 +118,8 @@ impl KongSettings {
         &self.moved
     }
 
-    /// The variables that give Kong the values of the edited `copy`. One without a value must be unset.
+    /// The variables that give Kong the values of the edited `copy`. One without a value must be
+    /// unset.
     ///
     /// # Errors
     /// Those of reading the file.

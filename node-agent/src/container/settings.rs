@@ -24,7 +24,8 @@ use crate::gateway::process::start_environment::Variables;
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 /// How long the boot gate waits for a member.
 const DEFAULT_WAIT: Duration = Duration::from_secs(30);
-/// The same with `--best-effort`. The gateway may be down meanwhile, and a pod waits once for each of its containers.
+/// The same with `--best-effort`. The gateway may be down meanwhile, and a pod waits once for each
+/// of its containers.
 const BEST_EFFORT_WAIT: Duration = Duration::from_secs(5);
 /// The same with a fallback, with which little is lost.
 const FALLBACK_WAIT: Duration = Duration::from_secs(3);
@@ -42,7 +43,8 @@ pub struct Options {
 
 #[derive(Debug)]
 pub struct Settings {
-    /// The keys of the agent's configuration, except the join token, which is never written to the disk.
+    /// The keys of the agent's configuration, except the join token, which is never written to the
+    /// disk.
     keys: Table,
     join_token: Option<String>,
     /// The file that errors name.
@@ -247,7 +249,8 @@ fn non_empty<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
         .filter(|value| !value.is_empty())
 }
 
-/// The value of the variable `name`, or the content of the file that `NAME_FILE` names. An empty value counts as none.
+/// The value of the variable `name`, or the content of the file that `NAME_FILE` names. An empty
+/// value counts as none.
 ///
 /// # Errors
 /// `CONFIG_INVALID`.

@@ -1,4 +1,5 @@
-//! Receives the signals that nginx's master acts on. Process 1 of a container gets only signals with a handler.
+//! Receives the signals that nginx's master acts on. Process 1 of a container gets only signals
+//! with a handler.
 
 use futures_util::future::select_all;
 use kctl_shared::codes::Code;

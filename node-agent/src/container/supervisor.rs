@@ -1,7 +1,8 @@
-//! Runs Kong and its agent until Kong ends: forwards signals, reaps orphans, and takes the node out of its group.
+//! Runs Kong and its agent until Kong ends: forwards signals, reaps orphans, and takes the node out
+//! of its group.
 //!
-//! The node leaves as soon as Kong begins to stop. Workers may drain for long with closed listeners, and the agent would
-//! report that as a failure.
+//! The node leaves as soon as Kong begins to stop. Workers may drain for long with closed
+//! listeners, and the agent would report that as a failure.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -55,7 +56,8 @@ pub struct Exit {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// No master runs yet. An agent would take Kong for down, and change files that Kong is reading.
+    /// No master runs yet. An agent would take Kong for down, and change files that Kong is
+    /// reading.
     Starting { warn_at: Option<Instant> },
     /// A stop signal came before the master.
     Cancelled(Signal),
@@ -75,7 +77,8 @@ impl Supervisor {
         prefix: PathBuf,
         directory: &Directory,
     ) -> Result<Self, Fault> {
-        // A restarted container reuses pids, and `kong start` would take another process for a running Kong.
+        // A restarted container reuses pids, and `kong start` would take another process for a
+        // running Kong.
         if let (None, Some((file, _))) = (ProcessTree::of(&prefix), process::pid_file(&prefix)) {
             let _read_only = guarded::remove_file(&file);
         }
@@ -154,7 +157,8 @@ impl Supervisor {
         }
     }
 
-    /// Reaps all children that have ended. Returns the exit code of the command if it is one of them.
+    /// Reaps all children that have ended. Returns the exit code of the command if it is one of
+    /// them.
     fn reap(&mut self) -> Option<i32> {
         let mut code = None;
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
@@ -202,8 +206,8 @@ impl Supervisor {
         }
     }
 
-    /// Kong's processes, from its first worker on. Outside a container, the prefix may belong to a Kong that others
-    /// started.
+    /// Kong's processes, from its first worker on. Outside a container, the prefix may belong to a
+    /// Kong that others started.
     fn find_kong(&self) -> Option<ProcessTree> {
         let tree = ProcessTree::of(&self.prefix)?;
         if matches!(self.phase, Phase::Started(_)) {
@@ -231,7 +235,8 @@ impl Supervisor {
     }
 }
 
-/// Starts the command with a copy of these streams. Returns its pid, and the threads that pass them on.
+/// Starts the command with a copy of these streams. Returns its pid, and the threads that pass them
+/// on.
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.

@@ -1,10 +1,10 @@
-//! Injects faults for tests: `KCTL_TEST_FAULT=<step>.<point>:<kill|error|power>` in the environment of a debug build. A
-//! release build ignores the variable.
+//! Injects faults for tests: `KCTL_TEST_FAULT=<step>.<point>:<kill|error|power>` in the environment
+//! of a debug build. A release build ignores the variable.
 //!
-//! A simulated power cut loses what was not synced: it truncates files written without a sync, and undoes names created
-//! without a sync of their directory. Files of other programs are not affected.
-//! For that, the writing code reports each change and each sync to this module, which keeps an undo
-//! list.
+//! A simulated power cut loses what was not synced: it truncates files written without a sync, and
+//! undoes names created without a sync of their directory. Files of other programs are not
+//! affected. For that, the writing code reports each change and each sync to this module, which
+//! keeps an undo list.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -177,8 +177,8 @@ pub fn record_directory_sync(directory: &Path) {
                 Undo::Rename { to, .. } => !is_in_directory(to),
             });
         *unsynced = still_unsynced;
-        // Unsynced files in a renamed directory are lost at their new place. The directory's old name no longer
-        // matters.
+        // Unsynced files in a renamed directory are lost at their new place. The directory's old
+        // name no longer matters.
         for undo in now_durable {
             let Undo::Rename { from, to, .. } = undo else {
                 continue;

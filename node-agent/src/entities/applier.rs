@@ -2,10 +2,11 @@
 //!
 //! The leader gives this task to one node of a group, the *applier*, which works under a lease.
 //! Each round scans all entities of the plugin, writes what the task permits, and reports the scan.
-//! The rounds go on afterwards, because the leader's barriers wait for scans that find nothing to do.
+//! The rounds go on afterwards, because the leader's barriers wait for scans that find nothing to
+//! do.
 //!
-//! An entity that the task does not name yet is first sent to the control plane as a whole. Only then the log may
-//! record its id, so every deleted entity can be restored.
+//! An entity that the task does not name yet is first sent to the control plane as a whole. Only
+//! then the log may record its id, so every deleted entity can be restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,7 +92,8 @@ struct EntityWorker {
     gateway: Arc<dyn Entities>,
     store: Arc<dyn SavedEntities>,
     lease: Lease,
-    /// The entities that were saved last, with their digest, so that the next scan does not send them again.
+    /// The entities that were saved last, with their digest, so that the next scan does not send
+    /// them again.
     saved: Option<(Vec<Entity>, Digest)>,
     /// The entities to re-create, with the task that they were fetched for.
     fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
@@ -114,7 +116,8 @@ impl EntityWorker {
         }
         report.late = self.gateway.check_can_detach(&task.plugin, &found).await?;
 
-        // The ingress controller would re-create its entities. The scan still counts, so that a later step starts over.
+        // The ingress controller would re-create its entities. The scan still counts, so that a
+        // later step starts over.
         if !task.scan_only
             && let Some(advice) = ingress::Objects::of(&found).advice()
         {
@@ -178,7 +181,8 @@ impl EntityWorker {
         }
         let bodies = self.fetched.as_ref().map(|(_, bodies)| bodies);
 
-        // Record what the data planes run before the first write, to tell later which ones are behind.
+        // Record what the data planes run before the first write, to tell later which ones are
+        // behind.
         if !missing.is_empty() {
             self.gateway.record_data_planes().await?;
         }
@@ -241,7 +245,8 @@ pub fn missing_ids(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
         .collect()
 }
 
-/// Counts a complete scan. Entities deleted after it still count as found: only a scan that finds nothing is empty.
+/// Counts a complete scan. Entities deleted after it still count as found: only a scan that finds
+/// nothing is empty.
 pub fn record_scan(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
     report.scans += 1;
     report.empty_in_a_row = if found.is_empty() {
@@ -259,7 +264,8 @@ pub fn record_scan(report: &mut EntityReport, found: Vec<Entity>, saved: Option<
         .collect();
 }
 
-/// Counts a complete scan. Entities re-created after it still count as missing: only the next scan can show them.
+/// Counts a complete scan. Entities re-created after it still count as missing: only the next scan
+/// can show them.
 pub fn record_attach_scan(
     report: &mut EntityReport,
     task: &EntityTask,

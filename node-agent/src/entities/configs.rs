@@ -1,12 +1,14 @@
-//! Compares the plugin configurations that kctl manages with Kong's, under a lease, and writes the differences.
+//! Compares the plugin configurations that kctl manages with Kong's, under a lease, and writes the
+//! differences.
 //!
-//! Each round starts from what Kong has now, so that a crash of the agent, of Kong or of the control plane needs no
-//! repair: the next round finds what is left to do.
+//! Each round starts from what Kong has now, so that a crash of the agent, of Kong or of the
+//! control plane needs no repair: the next round finds what is left to do.
 //!
 //! A *revision* is one version of a group's managed configurations. A round writes what the
 //! revision changed, after the leader has confirmed that the node still has the task. Any other
-//! difference is *drift*. The node reports drift as a condition, and overwrites it only if the group
-//! is set to *heal* it. On nodes without a database, every agent writes its own declarative file.
+//! difference is *drift*. The node reports drift as a condition, and overwrites it only if the
+//! group is set to *heal* it. On nodes without a database, every agent writes its own declarative
+//! file.
 
 pub mod exchange;
 mod question;
@@ -29,24 +31,28 @@ use exchange::Exchange;
 pub use question::Questions;
 use round::ConfigWorker;
 
-/// Pause while Kong matches the revision. It is long, because a comparison reads all plugin entities.
+/// Pause while Kong matches the revision. It is long, because a comparison reads all plugin
+/// entities.
 const IDLE_PAUSE: Duration = Duration::from_secs(30);
 /// Pause after a round that wrote.
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
 /// Pause after a failed round, and while data planes still have to load the revision.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// Pause while a person has to fix the declarative file. Each try can make Kong export all its entities.
+/// Pause while a person has to fix the declarative file. Each try can make Kong export all its
+/// entities.
 const FILE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// A task whose revision this agent found in Kong, except for the configurations that Kong rejected.
+/// A task whose revision this agent found in Kong, except for the configurations that Kong
+/// rejected.
 #[derive(Clone, Debug)]
 pub struct FinishedTask {
     pub task: ConfigTask,
     pub refused: BTreeMap<String, Failure>,
 }
 
-/// What is left to do of `task`. Once it is finished, the agent acts as it will after the leader has concluded the revision: it
-/// no longer writes the revision, and keeps reporting what Kong rejected. The leader may conclude from any later report.
+/// What is left to do of `task`. Once it is finished, the agent acts as it will after the leader
+/// has concluded the revision: it no longer writes the revision, and keeps reporting what Kong
+/// rejected. The leader may conclude from any later report.
 pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
     match finished.filter(|finished| task.write && finished.task == *task) {
         Some(FinishedTask { refused, .. }) => ConfigTask {
@@ -58,7 +64,8 @@ pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> Con
     }
 }
 
-/// Whether the agent may overwrite Kong's entity `id`. `changed` has the ids that the revision changes.
+/// Whether the agent may overwrite Kong's entity `id`. `changed` has the ids that the revision
+/// changes.
 pub fn may_write(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
     task.heal || (task.write && (changed.contains(id) || Mutant::DriftOverwritten.is_planted()))
 }

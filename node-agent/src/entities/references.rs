@@ -96,7 +96,8 @@ impl References {
         self.gateway.scan(&plugin).await
     }
 
-    /// Looks up the names of the first few services, routes and consumers that the entities refer to.
+    /// Looks up the names of the first few services, routes and consumers that the entities refer
+    /// to.
     async fn look_up_names<'a>(&self, entities: &'a [Entity]) -> BTreeMap<Target<'a>, String> {
         let mut unique_targets = Vec::new();
         for target in entities.iter().flat_map(targets) {
@@ -146,8 +147,8 @@ fn targets(entity: &Entity) -> impl Iterator<Item = Target<'_>> {
     })
 }
 
-/// Describes an entity for the answer. If it is in a declarative file, the ingress controller's tags
-/// do not count, because the file may be an export that has them.
+/// Describes an entity for the answer. If it is in a declarative file, the ingress controller's
+/// tags do not count, because the file may be an export that has them.
 fn to_reference(
     entity: &Entity,
     names: &BTreeMap<Target<'_>, String>,

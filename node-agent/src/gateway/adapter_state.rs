@@ -1,8 +1,8 @@
-//! State that the adapter keeps over a restart of the agent: the edit in progress, when it sent which configuration to
-//! the running master, and which workers were proven with it.
+//! State that the adapter keeps over a restart of the agent: the edit in progress, when it sent
+//! which configuration to the running master, and which workers were proven with it.
 //!
-//! It is safe to lose. Everything in it is about one master of one boot. Without it the adapter observes again, reloads
-//! once more than needed, or keeps a directory longer.
+//! It is safe to lose. Everything in it is about one master of one boot. Without it the adapter
+//! observes again, reloads once more than needed, or keeps a directory longer.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -33,13 +33,15 @@ pub struct AdapterState {
     /// The kernel's boot id. Process ids and ticks mean nothing in another boot.
     boot: String,
     master: Option<ProcessId>,
-    /// The reloads of this master, oldest first. The first entry is what it had when the agent found it.
+    /// The reloads of this master, oldest first. The first entry is what it had when the agent
+    /// found it.
     loads: Vec<Load>,
     /// The latest proof.
     pub proof: Option<Proof>,
     /// Where the error logs ended before the latest reload.
     log: Vec<LogMark>,
-    /// The processes that the latest reload replaces. They log errors of their own configuration until they end.
+    /// The processes that the latest reload replaces. They log errors of their own configuration
+    /// until they end.
     #[serde(default)]
     pub replaced: BTreeSet<i32>,
     /// An edit that is neither proven nor rolled back.
@@ -101,7 +103,8 @@ impl AdapterState {
             .unwrap_or_default()
     }
 
-    /// Forgets everything about another master. The edit in progress stays, because files outlive processes.
+    /// Forgets everything about another master. The edit in progress stays, because files outlive
+    /// processes.
     fn switch_to_master(&mut self, tree: &ProcessTree, prepared: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
@@ -128,7 +131,8 @@ impl AdapterState {
         }
     }
 
-    /// Whether Kong is down because a restart by the agent did not finish. Only valid while no Kong runs.
+    /// Whether Kong is down because a restart by the agent did not finish. Only valid while no Kong
+    /// runs.
     pub fn stopped_by_us(&self) -> bool {
         self.restarting && self.boot == process::boot_id()
     }
@@ -163,8 +167,8 @@ impl AdapterState {
             .is_some_and(|proof| proof.wanted == *wanted)
     }
 
-    /// The release of a plugin that this master was last proven to have loaded from `link_dir`. Workers that replaced
-    /// dead ones since then have loaded the same.
+    /// The release of a plugin that this master was last proven to have loaded from `link_dir`.
+    /// Workers that replaced dead ones since then have loaded the same.
     pub fn loaded_release(
         &self,
         plugin: &PluginName,
@@ -189,8 +193,9 @@ impl AdapterState {
             .then_some(proof)
     }
 
-    /// Link directories that the workers of `tree` may have loaded. For workers in the proof, this is the proven one. For
-    /// others, it is the last one proven before their start, and every one sent between that proof and their start.
+    /// Link directories that the workers of `tree` may have loaded. For workers in the proof, this
+    /// is the proven one. For others, it is the last one proven before their start, and every one
+    /// sent between that proof and their start.
     fn link_dirs_of(&self, tree: &ProcessTree) -> BTreeSet<PathBuf> {
         let mut found = BTreeSet::new();
         for worker in &tree.workers {
@@ -241,7 +246,8 @@ impl AdapterStateFile {
         }
     }
 
-    /// Gives the record to another agent of the same Kong, which then needs no reload for its first proof.
+    /// Gives the record to another agent of the same Kong, which then needs no reload for its first
+    /// proof.
     pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
         match guarded::read(Self::open(from).path) {
             Ok(bytes) => replace("kong.intend", &Self::open(to).path, &bytes),
@@ -267,8 +273,8 @@ impl AdapterStateFile {
         self.state.lock().clone()
     }
 
-    /// Link directories that running workers may still read from. If the state is not about this master, old workers may
-    /// read from any in the directory `links_root`.
+    /// Link directories that running workers may still read from. If the state is not about this
+    /// master, old workers may read from any in the directory `links_root`.
     pub fn old_link_dirs(&self, tree: &ProcessTree, links_root: &Path) -> BTreeSet<PathBuf> {
         let state = self.state.lock();
         if state.boot == process::boot_id() && state.master == Some(tree.master) {
@@ -286,8 +292,9 @@ impl AdapterStateFile {
             .collect()
     }
 
-    /// Records an edit before it is made. Also copies what the edit and the `prepare` after it overwrite: the former
-    /// text of the file (to the path in `backup`) and the `.kong_env` at `prepared`.
+    /// Records an edit before it is made. Also copies what the edit and the `prepare` after it
+    /// overwrite: the former text of the file (to the path in `backup`) and the `.kong_env` at
+    /// `prepared`.
     pub fn record_intent(
         &self,
         pending: PendingEdit,
@@ -340,7 +347,8 @@ impl AdapterStateFile {
         })
     }
 
-    /// Records where the logs end while Kong is down, so that the proof of its next start reads only newer lines.
+    /// Records where the logs end while Kong is down, so that the proof of its next start reads
+    /// only newer lines.
     pub fn record_log_ends(&self, log: Vec<LogMark>) -> Result<(), Failure> {
         self.update("kong.awaiting-start", |state| state.start_log = log)
     }

@@ -1,7 +1,8 @@
 //! A small client for Kong's Admin and Status API on this machine.
 //!
 //! This file has the client, the plugin entities, paging and workspaces. `request` sends single
-//! requests, and the other modules each add the calls for one topic. A *row* is the JSON of an entity.
+//! requests, and the other modules each add the calls for one topic. A *row* is the JSON of an
+//! entity.
 
 mod configuration;
 mod consumers;
@@ -47,8 +48,8 @@ pub use hybrid::DataPlane;
 pub use metrics::{ServerGauges, requests_sent};
 pub use root::Root;
 
-/// Tells the agent's requests from those of clients in a log that has both. Clients cannot guess it, and it is the same for all
-/// agents and commands on this machine.
+/// Tells the agent's requests from those of clients in a log that has both. Clients cannot guess
+/// it, and it is the same for all agents and commands on this machine.
 pub static USER_AGENT: LazyLock<String> = LazyLock::new(|| {
     format!(
         "kctl-node-agent/{}",
@@ -272,7 +273,8 @@ impl AdminApi {
         Err(bad_response(&format!("{path} has too many pages")))
     }
 
-    /// The name of the service, route, consumer or consumer group that a plugin entity is attached to.
+    /// The name of the service, route, consumer or consumer group that a plugin entity is attached
+    /// to.
     ///
     /// # Errors
     /// As [`Self::root`].
@@ -320,8 +322,9 @@ impl AdminApi {
     /// Creates or replaces the entity with its id and body, in its workspace.
     ///
     /// # Errors
-    /// `ENTITY_REFUSED` with Kong's message, values masked, when Kong rejects the entity for good: an entity that it refers to is
-    /// gone, another entity is in its place, or it no longer fits the schema. Otherwise as [`Self::delete`].
+    /// `ENTITY_REFUSED` with Kong's message, values masked, when Kong rejects the entity for good:
+    /// an entity that it refers to is gone, another entity is in its place, or it no longer fits
+    /// the schema. Otherwise as [`Self::delete`].
     pub async fn put(&self, entity: &Entity) -> Result<(), Failure> {
         check_id(&entity.id)?;
         let path = format!(
@@ -330,8 +333,8 @@ impl AdminApi {
             entity.id
         );
         let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
-        // Kong's validators quote values, and viewers read these messages. So mask the values, before
-        // the message is cut short in the middle of one.
+        // Kong's validators quote values, and viewers read these messages. So mask the values,
+        // before the message is cut short in the middle of one.
         let sent = serde_json::from_str(&entity.body).unwrap_or_default();
         let body = Secrets::all()
             .scrub(&sent, &error_message(&body))
@@ -352,9 +355,11 @@ impl AdminApi {
         }
     }
 
-    /// Names of the workspaces that have paths of their own; a single empty name where Kong has no such paths.
+    /// Names of the workspaces that have paths of their own; a single empty name where Kong has no
+    /// such paths.
     ///
-    /// Open-source Kong 2.1 to 3.6 lists `default` without serving anything below `/default`; only Enterprise does.
+    /// Open-source Kong 2.1 to 3.6 lists `default` without serving anything below `/default`; only
+    /// Enterprise does.
     async fn workspaces(&self) -> Result<Vec<String>, Failure> {
         const PATHLESS: &str = "";
         let (status, body) = self
@@ -374,7 +379,8 @@ impl AdminApi {
             .map(|row| row["name"].as_str().map(str::to_owned))
             .collect();
         let names = names.ok_or_else(|| bad_response("a workspace has no name"))?;
-        // The default workspace of Enterprise cannot be deleted, so a 404 means that the path does not exist.
+        // The default workspace of Enterprise cannot be deleted, so a 404 means that the path does
+        // not exist.
         let path = format!("{}/plugins?size=1", workspace_path(DEFAULT_WORKSPACE));
         if names.iter().any(|name| name == DEFAULT_WORKSPACE)
             && self.get_optional(&path).await?.is_none()
@@ -416,8 +422,8 @@ pub(super) fn entity_from_row(id: &str, row: &Value, workspace: &str) -> Entity 
     }
 }
 
-/// Formats the [`Entity::scope`] (`route+consumer`) and [`Entity::target`] (`route=r,consumer=c`) of
-/// a plugin entity. `target` gives the object of each kind that it is attached to.
+/// Formats the [`Entity::scope`] (`route+consumer`) and [`Entity::target`] (`route=r,consumer=c`)
+/// of a plugin entity. `target` gives the object of each kind that it is attached to.
 pub(super) fn format_scope<'a>(target: impl Fn(ScopeKind) -> Option<&'a str>) -> (String, String) {
     let mut kinds = Vec::new();
     let mut targets = Vec::new();

@@ -1,4 +1,5 @@
-//! Plugin entities outside the Admin API: in a declarative file, in a data plane's cache, and in the ingress controller.
+//! Plugin entities outside the Admin API: in a declarative file, in a data plane's cache, and in
+//! the ingress controller.
 
 pub(crate) mod config_cache;
 pub(crate) mod declarative_file;

@@ -1,7 +1,7 @@
 //! Finds the *identity* of Kong's master: its user, groups, capabilities and variables.
 //!
-//! Every command of Kong runs with that identity (I26). While Kong runs, it is read from the master.
-//! While Kong is down, it comes from the best available [`Source`].
+//! Every command of Kong runs with that identity (I26). While Kong runs, it is read from the
+//! master. While Kong is down, it comes from the best available [`Source`].
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -44,7 +44,8 @@ pub enum Source {
     Unit,
     /// The last master that the agent saw.
     LastMaster,
-    /// The owner of Kong's files. Kong's package gives them to `kong` even if the master runs as root.
+    /// The owner of Kong's files. Kong's package gives them to `kong` even if the master runs as
+    /// root.
     Guess,
     /// This process: it starts Kong, or no other user owns any of Kong's files.
     Own,
@@ -105,7 +106,8 @@ impl Identity {
         let last_unit = last
             .as_ref()
             .and_then(|last| Unit::named(last.unit.as_deref()?));
-        // Kong's package brings a unit even where another supervisor starts Kong, perhaps as another user.
+        // Kong's package brings a unit even where another supervisor starts Kong, perhaps as
+        // another user.
         let packaged =
             || Unit::of(clues.prefix, None).filter(|unit| last.is_none() || unit.is_in_use());
         if let Some(unit) = last_unit.or_else(packaged)
@@ -137,8 +139,8 @@ impl Identity {
         }
     }
 
-    /// The variables that plugins find in Kong. If the master does not show them, those of this process fill in, unless that would
-    /// give root's variables to another user.
+    /// The variables that plugins find in Kong. If the master does not show them, those of this
+    /// process fill in, unless that would give root's variables to another user.
     pub fn likely_variables(&self) -> Variables {
         if self.source == Source::Master || self.rights.drops_root() {
             return self.variables.clone();
@@ -164,7 +166,8 @@ impl Identity {
         variables
     }
 
-    /// The user of the workers under nginx's directive `user NAME [GROUP]`, or under Kong's default.
+    /// The user of the workers under nginx's directive `user NAME [GROUP]`, or under Kong's
+    /// default.
     pub fn worker_rights(&self, directive: Option<&str>) -> Rights {
         // Only a master that is root changes the user.
         if self.rights.user != 0 {
@@ -191,7 +194,8 @@ impl Identity {
     }
 }
 
-/// The unit of the master, unless it is another user's. A deployment's unit may start Kong through `su`.
+/// The unit of the master, unless it is another user's. A deployment's unit may start Kong through
+/// `su`.
 fn unit_of(tree: &ProcessTree) -> Option<Unit> {
     Unit::of_process(tree.master.pid).filter(|unit| {
         unit.rights()
@@ -205,8 +209,8 @@ impl KongPaths<'_> {
             .filter(|last| process::is_same_path(&last.prefix, self.prefix))
     }
 
-    /// Finds the user and group of a file of Kong that is not the agent's. The owner of any of these
-    /// files decides what Kong's commands do, so they must not run as root.
+    /// Finds the user and group of a file of Kong that is not the agent's. The owner of any of
+    /// these files decides what Kong's commands do, so they must not run as root.
     fn find_other_owner(&self) -> Option<(u32, u32)> {
         let own = rustix::process::geteuid();
         let prepared = self.prefix.join(".kong_env");
@@ -255,7 +259,8 @@ impl KongConfig {
     }
 }
 
-/// Caches the identity while the same master runs. It also records each new master for the time when Kong is down.
+/// Caches the identity while the same master runs. It also records each new master for the time
+/// when Kong is down.
 #[derive(Debug, Default)]
 pub struct IdentityCache(Mutex<Option<CachedIdentity>>);
 

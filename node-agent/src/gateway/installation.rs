@@ -1,7 +1,7 @@
 //! The Kong on a node's disk: the files that an upgrade replaces, and its LuaRocks tree.
 //!
-//! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree. Other installations
-//! start it through a script, which names the tree or the next executable.
+//! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree.
+//! Other installations start it through a script, which names the tree or the next executable.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod cli;
@@ -83,7 +83,8 @@ impl Installation {
         stamp(self.files())
     }
 
-    /// When its files, or a link on the way to them, last changed (ctime). Packages set an older mtime.
+    /// When its files, or a link on the way to them, last changed (ctime). Packages set an older
+    /// mtime.
     pub fn changed_at(&self) -> SystemTime {
         self.files()
             .filter_map(|file| last_change(&file))
@@ -96,7 +97,8 @@ impl Installation {
         stamp(self.manifests())
     }
 
-    /// The rocks and modules that this Kong ships. It finds its modules by the templates of `search_path`.
+    /// The rocks and modules that this Kong ships. It finds its modules by the templates of
+    /// `search_path`.
     pub fn shipped(&self, dialect: &Dialect, search_path: &[String]) -> KongLibraries {
         let roots = modules::roots(search_path);
         let manifests = self.read_manifests(&roots);

@@ -159,7 +159,8 @@ impl Kong {
         Self::without_cleanup(config, limits)
     }
 
-    /// For use beside an agent that may be working on the same node: does not delete that agent's temporary files.
+    /// For use beside an agent that may be working on the same node: does not delete that agent's
+    /// temporary files.
     pub fn without_cleanup(config: KongConfig, limits: Limits) -> Self {
         let managed_path =
             ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
@@ -208,7 +209,8 @@ impl Kong {
     fn read_conf(&self) -> Result<ConfFile, Failure> {
         let path = &self.config.conf;
         let grammar = self.dialect().grammar;
-        // Only a file at a default path may be missing. Any other path was configured and would be wrong.
+        // Only a file at a default path may be missing. Any other path was configured and would be
+        // wrong.
         let read = if locate::is_default_conf_path(path) {
             ConfFile::read_or_new
         } else {
@@ -249,7 +251,8 @@ impl Kong {
         Cli::new(&self.config.bin, self.identity())
     }
 
-    /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the former one.
+    /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the
+    /// former one.
     fn read_prepared(&self) -> Result<KongEnv, Failure> {
         let dialect = self.dialect();
         if dialect.prepared_file.is_none() {

@@ -1,7 +1,9 @@
-//! Kong's processes: the nginx master of a prefix and its workers, told apart by title, parent and start time.
+//! Kong's processes: the nginx master of a prefix and its workers, told apart by title, parent and
+//! start time.
 //!
-//! A pid file alone proves nothing: it outlives a killed master, and the number may belong to another process by then.
-//! `nginx: worker process` is the title of a worker that has finished `init_worker`; before that it has its master's.
+//! A pid file alone proves nothing: it outlives a killed master, and the number may belong to
+//! another process by then. `nginx: worker process` is the title of a worker that has finished
+//! `init_worker`; before that it has its master's.
 
 mod clock;
 pub(crate) mod control_groups;
@@ -116,8 +118,8 @@ impl ProcessTree {
         master.is_some_and(|pid| rustix::process::kill_process(pid, Signal::HUP).is_ok())
     }
 
-    /// Whether the master shuts down gracefully: no worker takes connections, and it has closed its listeners. A
-    /// master whose workers crash keeps them open.
+    /// Whether the master shuts down gracefully: no worker takes connections, and it has closed its
+    /// listeners. A master whose workers crash keeps them open.
     pub fn is_quitting(&self) -> bool {
         self.starting == 0
             && self.serving().next().is_none()
@@ -164,7 +166,8 @@ pub fn private_memory(pid: i32) -> Option<u64> {
     Some(pages.resident.saturating_sub(pages.shared) * procfs::page_size())
 }
 
-/// Whether the process has a listening TCP socket. The sockets of another user's process count as listening.
+/// Whether the process has a listening TCP socket. The sockets of another user's process count as
+/// listening.
 fn has_listening_socket(pid: i32) -> bool {
     let Ok(process) = Process::new(pid) else {
         return true;
@@ -215,7 +218,8 @@ fn find_master(prefix: &Path) -> Option<(Process, Rights)> {
     let from_pid_file = pid_file(prefix).and_then(|(_, pid)| Process::new(pid).ok());
     let verify =
         |process: Process| rights_as_master(&process, prefix).map(|rights| (process, rights));
-    // Search all processes too: the pid file may be lost, and the files of a Kong that counts as down may be deleted.
+    // Search all processes too: the pid file may be lost, and the files of a Kong that counts as
+    // down may be deleted.
     from_pid_file
         .and_then(verify)
         .or_else(|| all_processes().find_map(verify))
@@ -227,7 +231,8 @@ pub fn master_directory(prefix: &Path) -> Option<PathBuf> {
     process.cwd().ok()
 }
 
-/// Prefixes of all Kongs that run on this machine: of nginx masters whose prefix `kong prepare` has rendered.
+/// Prefixes of all Kongs that run on this machine: of nginx masters whose prefix `kong prepare` has
+/// rendered.
 pub fn prefixes() -> BTreeSet<PathBuf> {
     all_processes()
         .filter_map(|process| {
@@ -262,8 +267,9 @@ fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
     master::verify(process, prefix)
 }
 
-/// Whether two paths are the same directory, links followed. Different paths that do not exist never match: a master
-/// whose prefix was deleted does not belong to a prefix that is yet to be created.
+/// Whether two paths are the same directory, links followed. Different paths that do not exist
+/// never match: a master whose prefix was deleted does not belong to a prefix that is yet to be
+/// created.
 pub fn is_same_path(a: &Path, b: &Path) -> bool {
     a == b || fs::canonicalize(a).is_ok_and(|a| fs::canonicalize(b).is_ok_and(|b| a == b))
 }
@@ -333,8 +339,8 @@ pub fn describe(pid: i32) -> Option<String> {
     })
 }
 
-/// Workers of `prefix` whose master has ended. They have a file in the prefix open, such as its error log, or run in
-/// it.
+/// Workers of `prefix` whose master has ended. They have a file in the prefix open, such as its
+/// error log, or run in it.
 pub fn orphans(prefix: &Path) -> Vec<i32> {
     let Ok(prefix) = fs::canonicalize(prefix) else {
         return Vec::new();

@@ -1,7 +1,8 @@
-//! A temporary prefix to render a configuration, to test a list of plugins or to start a Kong for a moment.
+//! A temporary prefix to render a configuration, to test a list of plugins or to start a Kong for a
+//! moment.
 //!
-//! Its path is short, because Kong creates unix sockets in it. Only the users of Kong's master and workers can enter it.
-//! Dropping it deletes it and ends every process in it.
+//! Its path is short, because Kong creates unix sockets in it. Only the users of Kong's master and
+//! workers can enter it. Dropping it deletes it and ends every process in it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod directory;
@@ -48,7 +49,8 @@ pub struct Scratch {
     rights: Rights,
 }
 
-/// Common beginning of the names of one agent's scratch prefixes, by which the agent recognizes its own.
+/// Common beginning of the names of one agent's scratch prefixes, by which the agent recognizes its
+/// own.
 fn name_prefix(prefix: &Path) -> String {
     let digest = hex::encode(Sha256::digest(prefix.as_os_str().as_encoded_bytes()));
     format!("kctl-{}-", &digest[..8])
@@ -71,7 +73,8 @@ impl Scratch {
         Ok(Self { directory, rights })
     }
 
-    /// As [`Self::new`], for a command that runs nginx: with links to the files that a template needs in its prefix.
+    /// As [`Self::new`], for a command that runs nginx: with links to the files that a template
+    /// needs in its prefix.
     ///
     /// # Errors
     /// `SCRATCH_FAILED`.
@@ -92,8 +95,8 @@ impl Scratch {
         Ok(scratch)
     }
 
-    /// Lets nginx's workers enter the directory. They run as another user only if the master is root.
-    /// `directive` is the value of nginx's `user`.
+    /// Lets nginx's workers enter the directory. They run as another user only if the master is
+    /// root. `directive` is the value of nginx's `user`.
     fn admit_workers(&self, cli: &Cli, directive: Option<&str>) -> Result<(), Failure> {
         if self.rights.user != 0 {
             return Ok(());
@@ -110,8 +113,8 @@ impl Scratch {
             .map_err(|error| scratch_failure(&error))
     }
 
-    /// Links `file` of the prefix `from` into this prefix. Unlike a copy, a link keeps a private key
-    /// under the permissions that its owner gave it.
+    /// Links `file` of the prefix `from` into this prefix. Unlike a copy, a link keeps a private
+    /// key under the permissions that its owner gave it.
     #[expect(clippy::disallowed_methods, reason = "it runs with Kong's rights")]
     fn link(&self, from: &Path, file: &Path) -> io::Result<()> {
         let target = self.prefix().join(file);
@@ -126,7 +129,8 @@ impl Scratch {
         self.directory.path().join(PREFIX_DIR)
     }
 
-    /// Writes a file that only the user of Kong's commands can read, because a kong.conf has passwords in it.
+    /// Writes a file that only the user of Kong's commands can read, because a kong.conf has
+    /// passwords in it.
     ///
     /// # Errors
     /// `SCRATCH_FAILED`.
@@ -141,10 +145,11 @@ impl Scratch {
         self.directory.path().join(OUTPUT_DIR).join(name)
     }
 
-    /// Runs a command that starts no Kong, such as `prepare`, with all the node's settings: the text `conf` and `environment`.
+    /// Runs a command that starts no Kong, such as `prepare`, with all the node's settings: the
+    /// text `conf` and `environment`.
     ///
-    /// Such a command opens Kong's LMDB, and deletes it if another version made it. So a store outside the prefix is replaced for
-    /// the command, and named again in the rendered files.
+    /// Such a command opens Kong's LMDB, and deletes it if another version made it. So a store
+    /// outside the prefix is replaced for the command, and named again in the rendered files.
     ///
     /// # Errors
     /// `SCRATCH_FAILED`, and those of [`Cli::run`].
@@ -207,7 +212,8 @@ impl Scratch {
         Ok(())
     }
 
-    /// Kills a Kong that runs in it, and waits for the end of its master. It has no clients and nothing to save.
+    /// Kills a Kong that runs in it, and waits for the end of its master. It has no clients and
+    /// nothing to save.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub async fn stop(&self) {
         kill_all(&self.prefix());
@@ -224,8 +230,8 @@ impl Drop for Scratch {
     }
 }
 
-/// Deletes the scratch prefixes that a killed agent left behind, with their processes. Deletes only directories of the
-/// agent's or Kong's own user, because any user can create one with such a name.
+/// Deletes the scratch prefixes that a killed agent left behind, with their processes. Deletes only
+/// directories of the agent's or Kong's own user, because any user can create one with such a name.
 #[expect(
     clippy::disallowed_methods,
     reason = "`remove_dir_all` follows no link"
@@ -261,7 +267,8 @@ pub fn remove_leftovers(prefix: &Path) {
 }
 
 fn kill_all(prefix: &Path) {
-    // nginx writes the pid file; without one, nothing was ever started there. A link could lead to the real prefix.
+    // nginx writes the pid file; without one, nothing was ever started there. A link could lead to
+    // the real prefix.
     if !fs::symlink_metadata(prefix).is_ok_and(|metadata| metadata.is_dir())
         || !prefix.join("pids/nginx.pid").exists()
     {

@@ -32,7 +32,8 @@ const HANDLE_FLAGS: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::
 /// A user id and a group id.
 type Owner = (u32, u32);
 
-/// A name in an open directory. Later renames and links on the way cannot redirect it. The file need not exist.
+/// A name in an open directory. Later renames and links on the way cannot redirect it. The file
+/// need not exist.
 #[derive(Clone, Debug)]
 pub struct Place {
     directory: Arc<File>,
@@ -101,7 +102,8 @@ impl Place {
         Ok(place)
     }
 
-    /// Resolves a path like the kernel. `remaining_names` is a stack of its names, with the next one on top.
+    /// Resolves a path like the kernel. `remaining_names` is a stack of its names, with the next
+    /// one on top.
     fn walk(mut remaining_names: Vec<OsString>) -> io::Result<Self> {
         let root = File::from(openat(CWD, "/", HANDLE_FLAGS, Mode::empty())?);
         let mut place = Self {
@@ -213,8 +215,8 @@ impl Place {
         self.directory_path.join(&self.name)
     }
 
-    /// A path through the open directory, valid while this value lives. Use it only for calls that do not follow a link at
-    /// the last name, such as an exclusive creation or a rename.
+    /// A path through the open directory, valid while this value lives. Use it only for calls that
+    /// do not follow a link at the last name, such as an exclusive creation or a rename.
     pub fn pinned(&self) -> PathBuf {
         self.pinned_directory().join(&self.name)
     }

@@ -33,8 +33,9 @@ pub(super) struct CachedDigest {
 }
 
 impl Packages {
-    /// Plugins that the node lists or has loaded, but that are neither bundled with Kong nor known to the control
-    /// plane. Others installed them, or kctl did: with `--local`, or before the cluster was restored from an older backup.
+    /// Plugins that the node lists or has loaded, but that are neither bundled with Kong nor known
+    /// to the control plane. Others installed them, or kctl did: with `--local`, or before the
+    /// cluster was restored from an older backup.
     pub fn discover(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
         let listed = [&kong.conf_plugins, &kong.prepared_plugins]
             .into_iter()

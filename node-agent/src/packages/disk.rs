@@ -51,7 +51,8 @@ pub(super) fn write_all_new(files: &[(PathBuf, &[u8])]) -> io::Result<()> {
     durable::write_all_new("store.file", files, 0o644)
 }
 
-/// Syncs the directories below `path`, and `extra_dir`. Their files were synced when they were written.
+/// Syncs the directories below `path`, and `extra_dir`. Their files were synced when they were
+/// written.
 pub(super) fn sync_dirs(path: &Path, extra_dir: Option<&Path>) -> io::Result<()> {
     fn collect_dirs(path: &Path, dirs: &mut Vec<PathBuf>) -> io::Result<()> {
         for entry in fs::read_dir(path)? {

@@ -1,5 +1,5 @@
-//! Checks that placed files are unchanged. To avoid hashing them every second, it hashes them only if their metadata
-//! changed since the last time.
+//! Checks that placed files are unchanged. To avoid hashing them every second, it hashes them only
+//! if their metadata changed since the last time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -91,7 +91,8 @@ impl Packages {
     }
 }
 
-/// Hashes the metadata that changes with a file's content. It uses ctime, because programs can reset the other times.
+/// Hashes the metadata that changes with a file's content. It uses ctime, because programs can
+/// reset the other times.
 pub(super) fn hash_metadata(path: &Path, hasher: &mut DefaultHasher) {
     path.hash(hasher);
     let Ok(metadata) = fs::symlink_metadata(path) else {

@@ -4,7 +4,8 @@
 //! It has a link for each plugin's directory, and one for each *extra*: a module that a release
 //! brings outside `kong/plugins/<plugin>`.
 //!
-//! Each change creates a new link directory: changing a link under a running Kong would mix releases inside its workers.
+//! Each change creates a new link directory: changing a link under a running Kong would mix
+//! releases inside its workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,8 +26,8 @@ use crate::guarded;
 use crate::reconcile::Conflicts;
 use crate::wanted::WantedPlugins;
 
-/// The relative path from the directory of `path` in a link directory to the Lua directory. Relative links still work if
-/// that is mounted elsewhere.
+/// The relative path from the directory of `path` in a link directory to the Lua directory.
+/// Relative links still work if that is mounted elsewhere.
 fn path_to_lua_dir(path: &str) -> PathBuf {
     // One level for each directory in `path`, and two for `gen/N`.
     let depth = path.matches('/').count() + 2;
@@ -80,7 +81,8 @@ struct Contents<'a> {
 }
 
 impl Packages {
-    /// Makes the directory of links for one configuration; `None` if it lists no plugin that needs a link.
+    /// Makes the directory of links for one configuration; `None` if it lists no plugin that needs
+    /// a link.
     ///
     /// # Errors
     /// `DISK_FULL`, `PLACING_FAILED`, `FILES_MISSING`.
@@ -101,7 +103,8 @@ impl Packages {
             .map(Some)
     }
 
-    /// Makes a link directory in which Lua cannot load the modules of `hidden`, even if other copies are on the path.
+    /// Makes a link directory in which Lua cannot load the modules of `hidden`, even if other
+    /// copies are on the path.
     ///
     /// # Errors
     /// As [`Self::create_link_dir`].
@@ -302,7 +305,8 @@ impl Packages {
         Ok(target)
     }
 
-    /// Writes the contents in the staging directory, and renames that to `target` when it is complete.
+    /// Writes the contents in the staging directory, and renames that to `target` when it is
+    /// complete.
     fn write_link_dir(
         &self,
         contents: &Contents<'_>,

@@ -1,5 +1,5 @@
-//! Runs the node's own LuaRocks in isolation: with a private configuration without hooks and servers, its own directory
-//! and home, no dependencies, a time limit, and never `--force`.
+//! Runs the node's own LuaRocks in isolation: with a private configuration without hooks and
+//! servers, its own directory and home, no dependencies, a time limit, and never `--force`.
 //!
 //! Callers do not trust its exit code: they hash the files afterwards.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -52,8 +52,8 @@ impl Rock {
         }
     }
 
-    /// The prefix that LuaRocks adds to the first directory of the rock's modules while another version occupies their
-    /// place.
+    /// The prefix that LuaRocks adds to the first directory of the rock's modules while another
+    /// version occupies their place.
     pub fn versioned_prefix(&self) -> String {
         let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
         format!("{}_{}", self.name, self.version)
@@ -111,8 +111,8 @@ pub(super) fn is_cleanly_installed(tree: &Path, rock: &Rock) -> bool {
         && !has_stale_manifest(tree, &rock.name)
 }
 
-/// Whether the tree's manifest names a version of the rock that is missing or incomplete. That happens if LuaRocks was
-/// killed halfway, and makes its next run fail.
+/// Whether the tree's manifest names a version of the rock that is missing or incomplete. That
+/// happens if LuaRocks was killed halfway, and makes its next run fail.
 pub(super) fn has_stale_manifest(tree: &Path, name: &str) -> bool {
     let manifest = read_manifest(tree);
     // The manifest names the provider of a module as "NAME/VERSION", and a rock as ["NAME"].
@@ -166,7 +166,8 @@ impl Luarocks {
     /// `work_dir` must be new.
     ///
     /// # Errors
-    /// `LUAROCKS_NOT_FOUND`, `LUAROCKS_FAILED` with its output, `LUAROCKS_HANGS`, `DISK_FULL`, `PLACING_FAILED`.
+    /// `LUAROCKS_NOT_FOUND`, `LUAROCKS_FAILED` with its output, `LUAROCKS_HANGS`, `DISK_FULL`,
+    /// `PLACING_FAILED`.
     pub async fn install(
         &self,
         work_dir: &WorkDir,
@@ -319,8 +320,8 @@ impl Luarocks {
             .view_of(tree)
             .map_err(|e| io_failure("cannot work in", work_dir.path(), &e))?;
         let mut command = work_dir.rights.command(Path::new("/bin/sh"), dir);
-        // A distribution's LuaRocks looks for its modules in the tree of Kong's package too. Root must
-        // not run code from there, because that tree belongs to another user.
+        // A distribution's LuaRocks looks for its modules in the tree of Kong's package too. Root
+        // must not run code from there, because that tree belongs to another user.
         let is_foreign = |path: &Path| guarded::find_other_owner(path).is_some();
         if !work_dir.rights.drops_root()
             && !is_foreign(bin)

@@ -1,4 +1,5 @@
-//! The method `path`: finds plugins that others installed and compares them with the release, but never changes them.
+//! The method `path`: finds plugins that others installed and compares them with the release, but
+//! never changes them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -18,14 +18,16 @@ use super::{Packages, luarocks};
 use crate::durable;
 
 impl Packages {
-    /// Whether removing the placement deletes modules that other code can load without kctl's directives.
+    /// Whether removing the placement deletes modules that other code can load without kctl's
+    /// directives.
     pub fn is_reachable(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let tree = placement.method.shared_tree();
         tree.is_some_and(|tree| self.tree(plugin, tree).is_ours(&placement.digest))
             && !self.is_needed_by_other_placement(plugin, placement)
     }
 
-    /// Whether another placement needs the same files in the same tree. It differs only in how it was built.
+    /// Whether another placement needs the same files in the same tree. It differs only in how it
+    /// was built.
     fn is_needed_by_other_placement(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let has_same_files = |other: &Placement| {
             other != placement
@@ -37,8 +39,8 @@ impl Packages {
             .is_some_and(|placements| placements.iter().any(has_same_files))
     }
 
-    /// Removes a placement by its method. Renames it out of the way first, so that no partial release is ever on a Lua
-    /// path.
+    /// Removes a placement by its method. Renames it out of the way first, so that no partial
+    /// release is ever on a Lua path.
     ///
     /// # Errors
     /// `PLACING_FAILED`, `LUAROCKS_…`, `TREE_…`, `REMOVE_INCOMPLETE`.

@@ -1,4 +1,5 @@
-//! Slots: the directory that the agent keeps for each placement (a release with its install method).
+//! Slots: the directory that the agent keeps for each placement (a release with its install
+//! method).
 //!
 //! | Slot below `lua_dir` | Content |
 //! |---|---|
@@ -7,11 +8,11 @@
 //! | `luarocks/<plugin>/<sha256>.<tag>` | The sources for a shared tree, laid out as for `store` |
 //! | `path/<plugin>/<sha256>.<tag>` | Only the note |
 //!
-//! The *tag* is a hash of the method's options. The *note* (`release.json`) has what the slot's name
-//! does not tell, and is left out if there is nothing.
+//! The *tag* is a hash of the method's options. The *note* (`release.json`) has what the slot's
+//! name does not tell, and is left out if there is nothing.
 //!
-//! A slot is made in the staging directory and then renamed, together with its note. So an existing slot is always
-//! complete.
+//! A slot is made in the staging directory and then renamed, together with its note. So an existing
+//! slot is always complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +27,8 @@ use sha2::{Digest as _, Sha256};
 use crate::durable::read_json;
 
 const NOTE_FILE: &str = "release.json";
-/// Length of the hash over a method in a slot's name, in hexadecimal digits. It only has to distinguish a few methods.
+/// Length of the hash over a method in a slot's name, in hexadecimal digits. It only has to
+/// distinguish a few methods.
 const TAG_DIGITS: usize = 16;
 
 /// The directory of Lua modules in a LuaRocks tree.
@@ -61,8 +63,8 @@ impl Note {
     }
 }
 
-/// Lists the modules that the release in `slot` has beside the plugin's own directory. They are part
-/// of its digest.
+/// Lists the modules that the release in `slot` has beside the plugin's own directory. They are
+/// part of its digest.
 pub fn read_extras(slot: &Path) -> Vec<String> {
     Note::read(slot).map(|note| note.extras).unwrap_or_default()
 }

@@ -148,12 +148,13 @@ fn read_files(root: &Path, files: Vec<FileEntry>) -> io::Result<Vec<(String, Vec
 }
 
 impl Packages {
-    /// Checks an artifact and places the release by its method, ready to be enabled. Changes nothing that Kong could
-    /// load. `lua_path` is the node's own Lua path with absolute entries.
+    /// Checks an artifact and places the release by its method, ready to be enabled. Changes
+    /// nothing that Kong could load. `lua_path` is the node's own Lua path with absolute entries.
     ///
     /// # Errors
-    /// The package's codes, `DIGEST_MISMATCH`, `DISK_FULL`, `PLACING_FAILED`; `LUAROCKS_NOT_FOUND`, `LUAROCKS_FAILED`,
-    /// `LUAROCKS_HANGS`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `MODULE_OWNED_BY`; `PATH_NOT_FOUND`, `PATH_DIFFERS`.
+    /// The package's codes, `DIGEST_MISMATCH`, `DISK_FULL`, `PLACING_FAILED`; `LUAROCKS_NOT_FOUND`,
+    /// `LUAROCKS_FAILED`, `LUAROCKS_HANGS`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `MODULE_OWNED_BY`;
+    /// `PATH_NOT_FOUND`, `PATH_DIFFERS`.
     pub async fn stage(
         &self,
         plugin: &PluginName,
@@ -180,7 +181,8 @@ impl Packages {
             self.delete_slot(&target)?;
         }
 
-        // Build the slot in a staging directory and rename it last, so that a crash leaves no partial slot.
+        // Build the slot in a staging directory and rename it last, so that a crash leaves no
+        // partial slot.
         durable::ensure_room(&[&self.root], required_space(&package, &release.method))?;
         let staging = self.create_staging_dir()?;
         let draft = staging.path().join("slot");

@@ -1,13 +1,14 @@
-//! Manages plugins in a shared LuaRocks tree. It has one copy of each plugin, changes file by file, and contains rocks
-//! of others.
+//! Manages plugins in a shared LuaRocks tree. It has one copy of each plugin, changes file by file,
+//! and contains rocks of others.
 //!
-//! A claim in the tree records what kctl installed there and for which agents, because several nodes of one machine may
-//! share a tree. kctl writes the claim before the first file and deletes it after the last one, so that after a crash
-//! it still recognizes its own partial installs. Modules of a plugin without a claim belong to others, and kctl never
-//! changes them.
+//! A claim in the tree records what kctl installed there and for which agents, because several
+//! nodes of one machine may share a tree. kctl writes the claim before the first file and deletes
+//! it after the last one, so that after a crash it still recognizes its own partial installs.
+//! Modules of a plugin without a claim belong to others, and kctl never changes them.
 //!
-//! The agent locks the tree, and hashes it after LuaRocks ran. Before an upgrade replaces files that Kong runs, the
-//! agent links the rollback target to its own copies. It deletes files only after a scratch Kong loaded without them.
+//! The agent locks the tree, and hashes it after LuaRocks ran. Before an upgrade replaces files
+//! that Kong runs, the agent links the rollback target to its own copies. It deletes files only
+//! after a scratch Kong loaded without them.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -116,7 +117,8 @@ impl RockTree<'_> {
             .is_some_and(|claim| claim.digest == *digest && claim.owners.contains(self.owner))
     }
 
-    /// Checks that the plugin can be installed. Changes nothing except creating the tree's own directories.
+    /// Checks that the plugin can be installed. Changes nothing except creating the tree's own
+    /// directories.
     ///
     /// # Errors
     /// `LUAROCKS_NOT_FOUND`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `MODULE_OWNED_BY`.
@@ -145,7 +147,8 @@ impl RockTree<'_> {
             return Ok(());
         }
 
-        // Read the claim again under the lock: another agent that shares the tree may have changed it.
+        // Read the claim again under the lock: another agent that shares the tree may have changed
+        // it.
         let _lock = self.lock(work_dir).await?;
         self.ensure_no_foreign_files(work_dir, package).await?;
         let claim = self.read_claim();
@@ -161,7 +164,8 @@ impl RockTree<'_> {
             .is_some_and(|claim| claim.digest == digest && claim.owners.contains(self.owner));
         let mut claim = self.extend_claim(claim, package);
 
-        // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would look foreign.
+        // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would
+        // look foreign.
         self.write_claim(work_dir, &claim)?;
         if is_installed {
             return Ok(());
@@ -194,8 +198,8 @@ impl RockTree<'_> {
         Err(Failure::new(Code::DIGEST_MISMATCH, message))
     }
 
-    /// Builds the claim for the time of an install. It covers the new release, and also the versions
-    /// and modules of the former ones, which belong to kctl until they are removed.
+    /// Builds the claim for the time of an install. It covers the new release, and also the
+    /// versions and modules of the former ones, which belong to kctl until they are removed.
     fn extend_claim(&self, old_claim: Option<Claim>, package: &Package) -> Claim {
         let mut claim = Claim {
             version: package.version.clone(),
@@ -231,8 +235,8 @@ impl RockTree<'_> {
         Ok(())
     }
 
-    /// Deletes the `NAME~` files after a resumed install. LuaRocks has renamed the files that it found,
-    /// and those were parts of the same release.
+    /// Deletes the `NAME~` files after a resumed install. LuaRocks has renamed the files that it
+    /// found, and those were parts of the same release.
     fn delete_backups(&self, work_dir: &WorkDir, package: &Package) {
         for file in &package.files {
             let backup = self.dir().join(format!("{}~", file.entry.path));
@@ -244,8 +248,9 @@ impl RockTree<'_> {
         }
     }
 
-    /// Removes the release from the tree, if kctl installed it and no other agent needs it. `files` are the release's
-    /// own. Returns the remaining files in the plugin's directory, which kctl did not install, relative to it.
+    /// Removes the release from the tree, if kctl installed it and no other agent needs it. `files`
+    /// are the release's own. Returns the remaining files in the plugin's directory, which kctl did
+    /// not install, relative to it.
     ///
     /// # Errors
     /// `LUAROCKS_…`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `REMOVE_INCOMPLETE`.
@@ -306,8 +311,8 @@ impl RockTree<'_> {
         Ok(foreign_files)
     }
 
-    /// Deletes the unchanged files of the release that LuaRocks has left. It no longer knows them if it
-    /// was killed halfway before. Returns the other files in the plugin's directory.
+    /// Deletes the unchanged files of the release that LuaRocks has left. It no longer knows them
+    /// if it was killed halfway before. Returns the other files in the plugin's directory.
     fn delete_leftover_files(
         &self,
         work_dir: &WorkDir,
@@ -340,7 +345,8 @@ impl RockTree<'_> {
         Ok(())
     }
 
-    /// Deletes the directories that LuaRocks moved aside if it was killed while it replaced a version.
+    /// Deletes the directories that LuaRocks moved aside if it was killed while it replaced a
+    /// version.
     fn delete_displaced_dirs(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
         let prefixes: Vec<String> = versions
@@ -362,7 +368,8 @@ impl RockTree<'_> {
         Ok(())
     }
 
-    /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock without a manifest.
+    /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock
+    /// without a manifest.
     fn delete_incomplete_versions(&self, work_dir: &WorkDir, rock: &Rock) {
         let rock_dir = rock.dir(self.tree);
         let versions = rock_dir
@@ -471,7 +478,8 @@ impl RockTree<'_> {
             if is_same_release && rock == wanted {
                 continue;
             }
-            // A claim covers all versions of the rock, because an interrupted upgrade leaves the former one too.
+            // A claim covers all versions of the rock, because an interrupted upgrade leaves the
+            // former one too.
             let is_in_the_way = if rock.name == wanted.name {
                 claim.is_none()
             } else {
@@ -526,7 +534,8 @@ impl RockTree<'_> {
         Failure::new(Code::MODULE_OWNED_BY, message)
     }
 
-    /// Whether the rock has modules of the plugin. LuaRocks is asked only if the rock's list of files has its name.
+    /// Whether the rock has modules of the plugin. LuaRocks is asked only if the rock's list of
+    /// files has its name.
     async fn has_modules(&self, work_dir: &WorkDir, rock: &Rock) -> Result<bool, Failure> {
         let manifest =
             guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();

@@ -18,9 +18,11 @@ struct SinglePreflight {
     wanted: WantedPlugins,
 }
 
-/// Merges the preflights among `actions` that are equally thorough. Those of plugins that must go alone come first.
+/// Merges the preflights among `actions` that are equally thorough. Those of plugins that must go
+/// alone come first.
 ///
-/// Nothing is merged while Kong is down: then other plugins may be broken too, and each has to be judged by itself.
+/// Nothing is merged while Kong is down: then other plugins may be broken too, and each has to be
+/// judged by itself.
 pub(super) fn merge(
     actions: Vec<Action>,
     observed: &NodeObservation,

@@ -142,7 +142,8 @@ impl PluginRound<'_> {
         dropped_from_conf(self.observed).any(|plugin| plugin == self.plugin)
     }
 
-    /// Whether Kong is down, and both its written and its prepared configuration have the release to enable.
+    /// Whether Kong is down, and both its written and its prepared configuration have the release
+    /// to enable.
     fn starts_as_wanted(&self) -> bool {
         let kong = &self.observed.kong;
         is_ready_to_start(self.observed)
@@ -187,7 +188,8 @@ impl PluginRound<'_> {
         self.was_proven() && !self.is_as_wanted() && !self.is_foreign() && !self.is_held()
     }
 
-    /// Whether the proven list has the plugin as the spec wants it: with that release, or not at all.
+    /// Whether the proven list has the plugin as the spec wants it: with that release, or not at
+    /// all.
     fn was_proven(&self) -> bool {
         match self.spec.enabled {
             Some(_) => self.has_proven_release(),
@@ -201,8 +203,8 @@ impl PluginRound<'_> {
         observed.proof_holds && observed.tainted.is_empty() && self.is_dropped_from_conf()
     }
 
-    /// Whether the plugin is in use and ready for its reload, but not listed in kong.conf. Kong rejects
-    /// every list without it.
+    /// Whether the plugin is in use and ready for its reload, but not listed in kong.conf. Kong
+    /// rejects every list without it.
     pub(super) fn is_required_but_unlisted(&self) -> bool {
         let kong = &self.observed.kong;
         kong.enabled_in_cluster
@@ -238,8 +240,8 @@ impl PluginRound<'_> {
             && damaged.is_some_and(|placements| placements.contains(&release.placement()))
     }
 
-    /// The last proven configuration with only this plugin changed, so that a failure is attributed to the right
-    /// plugin.
+    /// The last proven configuration with only this plugin changed, so that a failure is attributed
+    /// to the right plugin.
     fn list_with(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
         wanted.link_dir = None;
@@ -247,7 +249,8 @@ impl PluginRound<'_> {
         wanted
     }
 
-    /// The plugins that a reload for this one has to change, itself included; `None` while files of one are missing.
+    /// The plugins that a reload for this one has to change, itself included; `None` while files of
+    /// one are missing.
     pub(super) fn companions(&self, spec: &NodeSpec) -> Option<BTreeSet<PluginName>> {
         let mut wanted = self.list_with(self.spec.enabled.as_ref());
         companions::add(
@@ -275,8 +278,8 @@ impl PluginRound<'_> {
         }
     }
 
-    /// Whether nothing that the agent started can still load the plugin: neither `plugins`, nor an edit with an
-    /// unknown outcome, nor workers that read such an edit.
+    /// Whether nothing that the agent started can still load the plugin: neither `plugins`, nor an
+    /// edit with an unknown outcome, nor workers that read such an edit.
     pub(super) fn is_gone(&self) -> bool {
         let kong = &self.observed.kong;
         let is_managed = self.observed.managed.contains(self.plugin);
@@ -312,8 +315,8 @@ impl PluginRound<'_> {
             .any(|name| name == self.plugin.as_str())
     }
 
-    /// Whether a cluster restored from a backup wants a state that the node does not have. A person decides which is
-    /// right.
+    /// Whether a cluster restored from a backup wants a state that the node does not have. A person
+    /// decides which is right.
     pub(super) fn is_held(&self) -> bool {
         let observed = self.observed;
         if observed.held.get(self.plugin) != Some(&self.spec.enabled) {
@@ -336,12 +339,14 @@ impl PluginRound<'_> {
             && self.is_listed()
     }
 
-    /// Whether the spec rolls a takeover back, so that the plugin stays listed for its former owner.
+    /// Whether the spec rolls a takeover back, so that the plugin stays listed for its former
+    /// owner.
     pub(super) fn gives_back(&self) -> bool {
         self.observed.takeovers.gives_back(self.plugin, self.spec)
     }
 
-    /// Deletes files that neither `plugins`, nor the proven list, nor a worker of any age needs (I1).
+    /// Deletes files that neither `plugins`, nor the proven list, nor a worker of any age needs
+    /// (I1).
     fn plan_delete(&self) -> Option<Action> {
         let is_pausing = self
             .attempts

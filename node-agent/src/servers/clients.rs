@@ -1,7 +1,8 @@
 //! Records which of Kong's workers may use a plugin server, so that it runs as long as one of them.
 //! This cannot be observed: a worker does not show its socket, and connects only when it needs to.
 //!
-//! The record is in the server's home, because the agent, the doctor and commands with `--local` all reload Kong.
+//! The record is in the server's home, because the agent, the doctor and commands with `--local`
+//! all reload Kong.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;

@@ -74,8 +74,8 @@ impl Server {
         )))
     }
 
-    /// Starts the server unless it runs, and waits until its socket accepts. It may exit meanwhile: after a reboot, what it
-    /// depends on may still be starting.
+    /// Starts the server unless it runs, and waits until its socket accepts. It may exit meanwhile:
+    /// after a reboot, what it depends on may still be starting.
     ///
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`, with the server's last output.
@@ -122,7 +122,8 @@ impl Server {
         Ok(())
     }
 
-    /// Checks that a server that does not run yet is the plugin that its release describes, and that it starts and stays up.
+    /// Checks that a server that does not run yet is the plugin that its release describes, and
+    /// that it starts and stays up.
     ///
     /// # Errors
     /// `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
@@ -240,8 +241,8 @@ impl Server {
         }
     }
 
-    /// Moves the keeper and the server into the control groups of the process `kong_pid`, so that they outlive the login or the unit
-    /// that started them.
+    /// Moves the keeper and the server into the control groups of the process `kong_pid`, so that
+    /// they outlive the login or the unit that started them.
     ///
     /// # Errors
     /// `PLUGIN_SERVER_MAY_END`.
@@ -319,8 +320,8 @@ impl Server {
     }
 }
 
-/// Retries starting a program that was just written. A child that another thread has forked may still
-/// have the file open for writing, and the kernel does not execute such a file.
+/// Retries starting a program that was just written. A child that another thread has forked may
+/// still have the file open for writing, and the kernel does not execute such a file.
 pub(super) fn retry_while_executable_busy<T>(
     mut run: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
@@ -338,8 +339,8 @@ pub(super) fn retry_while_executable_busy<T>(
     }
 }
 
-/// Whether two paths are the same file or have equal content. A repair replaces the executable while
-/// the server runs the former one, so comparing inodes is not enough.
+/// Whether two paths are the same file or have equal content. A repair replaces the executable
+/// while the server runs the former one, so comparing inodes is not enough.
 pub(super) fn has_same_content(one: &Path, other: &Path) -> io::Result<bool> {
     let one = File::open(one)?;
     let mut other = File::open(other)?;

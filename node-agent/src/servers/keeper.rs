@@ -8,10 +8,12 @@
 //! the agent, the boot gate ─┘
 //! ```
 //!
-//! Kong's master runs `query` before it forks workers, at every start and reload. So the server listens before the first
-//! request, whatever starts Kong. If it does not listen, `query` prints nothing, and Kong rejects the configuration.
+//! Kong's master runs `query` before it forks workers, at every start and reload. So the server
+//! listens before the first request, whatever starts Kong. If it does not listen, `query` prints
+//! nothing, and Kong rejects the configuration.
 //!
-//! The server needs its keeper only for a restart. A new keeper takes over the server of a killed one.
+//! The server needs its keeper only for a restart. A new keeper takes over the server of a killed
+//! one.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -128,8 +130,8 @@ fn detach(server: &Server) -> io::Result<()> {
     retry_while_executable_busy(|| keep.spawn()).map(drop)
 }
 
-/// Gets rid of what nginx's master passes on: its listening sockets, which would outlive Kong, and a
-/// signal mask that blocks the signals which end a process.
+/// Gets rid of what nginx's master passes on: its listening sockets, which would outlive Kong, and
+/// a signal mask that blocks the signals which end a process.
 #[expect(unsafe_code, reason = "the standard library has no calls for this")]
 fn drop_inheritance() -> io::Result<()> {
     let descriptors = fs::read_dir("/proc/self/fd")?.flatten();
@@ -137,7 +139,8 @@ fn drop_inheritance() -> io::Result<()> {
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
 
-    // SAFETY: Marking a descriptor closes it only in the next program, and `no_signals` is initialised before its use.
+    // SAFETY: Marking a descriptor closes it only in the next program, and `no_signals` is
+    // initialised before its use.
     unsafe {
         for descriptor in descriptors
             .into_iter()

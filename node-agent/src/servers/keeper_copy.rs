@@ -29,8 +29,8 @@ struct FileVersion {
 }
 
 impl Server {
-    /// Replaces a keeper of another kctl version, and kills its process. The server goes on, and the
-    /// next keeper takes it over. Blocks.
+    /// Replaces a keeper of another kctl version, and kills its process. The server goes on, and
+    /// the next keeper takes it over. Blocks.
     pub fn renew_keeper(&self) {
         let size = fs::metadata(OWN_PROGRAM).map_or(0, |program| program.len());
         if !self.is_set_up()

@@ -1,6 +1,7 @@
 //! Keeps the output of a plugin server in a rotated log, and finds in it why the server exited.
 //!
-//! The server appends to the file itself. With a pipe, it would block or end when its keeper is killed.
+//! The server appends to the file itself. With a pipe, it would block or end when its keeper is
+//! killed.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -60,8 +61,8 @@ impl Server {
     }
 }
 
-/// The log during one run of a server. All errors are ignored, so that a full disk does not keep the
-/// server from running.
+/// The log during one run of a server. All errors are ignored, so that a full disk does not keep
+/// the server from running.
 #[derive(Debug)]
 pub(super) struct Output<'a> {
     server: &'a Server,
@@ -163,8 +164,8 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::write(&part, bytes).and_then(|()| fs::rename(part, path))
 }
 
-/// Finds why the last run ended: Go's panic with its place in the plugin, or else the last line that
-/// is no routine message.
+/// Finds why the last run ended: Go's panic with its place in the plugin, or else the last line
+/// that is no routine message.
 fn find_exit_cause(output: &str) -> Option<String> {
     let all_lines: Vec<&str> = output.lines().collect();
     let last_run = all_lines

@@ -1,5 +1,5 @@
-//! Downloads artifacts from the member of the present session. It uses the session's connection, so a release for thousands of
-//! agents costs the member no TLS handshakes.
+//! Downloads artifacts from the member of the present session. It uses the session's connection, so
+//! a release for thousands of agents costs the member no TLS handshakes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use crate::agent::ArtifactSource;
 use crate::leader;
 use crate::leader::{CurrentMember, TIMEOUTS};
 
-/// How long a download may stall. It is long because the member may serve thousands of agents at once.
+/// How long a download may stall. It is long because the member may serve thousands of agents at
+/// once.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]

@@ -1,7 +1,8 @@
 //! Decides which member the agent tries next.
 //!
-//! A session with the leader itself is cheapest. But behind a load balancer or a forwarded port, the agent reaches only one
-//! address. So it asks followers for the leader, and lets them forward only when it could not reach that leader.
+//! A session with the leader itself is cheapest. But behind a load balancer or a forwarded port,
+//! the agent reaches only one address. So it asks followers for the leader, and lets them forward
+//! only when it could not reach that leader.
 #![deny(clippy::disallowed_methods)]
 
 #[derive(Debug)]
@@ -10,7 +11,8 @@ pub(super) struct MemberSearch {
     position: usize,
     /// An address to try before the round-robin goes on.
     next: Option<Next>,
-    /// The address that answered last. Whenever another address fails, the agent tries this address again.
+    /// The address that answered last. Whenever another address fails, the agent tries this address
+    /// again.
     last_reachable: Option<String>,
     /// The leader that the present attempt goes to.
     leader: Option<String>,

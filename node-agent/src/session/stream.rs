@@ -183,8 +183,8 @@ impl<'a> OpenStream<'a> {
         Ok(())
     }
 
-    /// Renews the lease for the heartbeats up to `acked_seq`. It counts from when a heartbeat was sent.
-    /// For the leader it counts from the arrival, so it always ends here first.
+    /// Renews the lease for the heartbeats up to `acked_seq`. It counts from when a heartbeat was
+    /// sent. For the leader it counts from the arrival, so it always ends here first.
     fn renew_lease(&mut self, acked_seq: u64) {
         self.acked_seq = self.acked_seq.max(acked_seq);
         while let Some(&(seq, sent_at)) = self.unacked_heartbeats.front()

@@ -130,8 +130,8 @@ impl PluginReport<'_> {
         self.observed.kong.facts.state == KongState::Running
     }
 
-    /// Whether Kong reports the plugin, or its removal is incomplete. In that case the next reload may
-    /// load it, and one may be in progress.
+    /// Whether Kong reports the plugin, or its removal is incomplete. In that case the next reload
+    /// may load it, and one may be in progress.
     fn may_be_loaded(&self) -> bool {
         let observed = self.observed;
         let is_removal_incomplete = self.spec.enabled.is_none()

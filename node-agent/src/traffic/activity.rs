@@ -1,8 +1,8 @@
 //! Tells a node with traffic from an idle one. Watching a new release is useful only on the former.
 //!
-//! Requests are grouped into *bursts*. Traffic is *regular* if the last three bursts came close enough
-//! together for a watch to see one. Such a node stays busy until its next burst is overdue. Any other
-//! node is busy only right after a request.
+//! Requests are grouped into *bursts*. Traffic is *regular* if the last three bursts came close
+//! enough together for a watch to see one. Such a node stays busy until its next burst is overdue.
+//! Any other node is busy only right after a request.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::VecDeque;
@@ -39,7 +39,8 @@ impl Activity {
         }
     }
 
-    /// Whether a watch would probably see a request: the silence is shorter than the last two pauses together.
+    /// Whether a watch would probably see a request: the silence is shorter than the last two
+    /// pauses together.
     pub fn is_busy(&self, now: Timestamp) -> bool {
         let (Some(first), Some(latest)) = (self.bursts.front(), self.bursts.back()) else {
             return false;

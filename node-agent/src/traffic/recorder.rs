@@ -5,12 +5,12 @@
 //! - A *watch* counts requests and errors since a new release was proven, and has the result of its
 //!   *probes* (test requests).
 //!
-//! The inputs are samples ([`Recorder::record`]), the observation of each *turn* of the agent's loop
-//! ([`Recorder::on_turn`]), and announced reloads. [`Recorder::update_report`] decides when the leader
-//! gets a new report: at once after an important event, and otherwise at intervals.
+//! The inputs are samples ([`Recorder::record`]), the observation of each *turn* of the agent's
+//! loop ([`Recorder::on_turn`]), and announced reloads. [`Recorder::update_report`] decides when
+//! the leader gets a new report: at once after an important event, and otherwise at intervals.
 //!
-//! While Kong lacks its database, errors, statuses and latency say nothing about a release. They are left out, and watches begin
-//! anew afterwards. Crashes still count.
+//! While Kong lacks its database, errors, statuses and latency say nothing about a release. They
+//! are left out, and watches begin anew afterwards. Crashes still count.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,8 @@ pub struct Recorder {
     drains: bool,
     /// A change restarts Kong.
     restarts: bool,
-    /// The node had traffic before it was drained. Its load balancer may take seconds to send some again.
+    /// The node had traffic before it was drained. Its load balancer may take seconds to send some
+    /// again.
     was_busy_before_drain: bool,
     /// The node had traffic before the reload. The new release may keep every request from ending.
     was_busy_before_reload: bool,
@@ -108,7 +109,8 @@ impl Recorder {
         }
     }
 
-    /// Whether the next turn needs a sample of its own: the first one, and one that reports a proof.
+    /// Whether the next turn needs a sample of its own: the first one, and one that reports a
+    /// proof.
     pub fn needs_sample(&self) -> bool {
         self.last_report.is_none() || self.has_reloaded
     }
@@ -171,8 +173,8 @@ impl Recorder {
         }
     }
 
-    /// The outage to report. It stays until the probes that it has delayed are answered, because the
-    /// leader has to wait for them.
+    /// The outage to report. It stays until the probes that it has delayed are answered, because
+    /// the leader has to wait for them.
     pub fn reported_outage(&self) -> Option<&Failure> {
         let has_delayed_probes = self.watches.values().any(|active| active.are_probes_due);
         if self.lacks_database || has_delayed_probes {
@@ -349,8 +351,8 @@ impl Recorder {
         }
     }
 
-    /// Tallies the sample's errors. Returns how many count for the timeline: uncaught errors of serving
-    /// workers, and exits of plugin servers.
+    /// Tallies the sample's errors. Returns how many count for the timeline: uncaught errors of
+    /// serving workers, and exits of plugin servers.
     fn record_errors(&mut self, sample: &TrafficSample, now: Timestamp) -> u64 {
         let mut count = 0;
         for error in &sample.errors {
@@ -386,8 +388,8 @@ impl Recorder {
         count
     }
 
-    /// Begins the timeline with what Kong's logs have from before the agent's start, so that a change
-    /// right after the start has a baseline.
+    /// Begins the timeline with what Kong's logs have from before the agent's start, so that a
+    /// change right after the start has a baseline.
     fn record_past(&mut self, past: &LogHistory, now: Timestamp) {
         let timeline = &mut self.draft.timeline;
         let mut pending_reload = past.reloaded_at;
@@ -425,7 +427,8 @@ impl Recorder {
         }
     }
 
-    /// Returns whether it is an error of a serving worker. One of a replaced worker only adds to the count of its release.
+    /// Returns whether it is an error of a serving worker. One of a replaced worker only adds to
+    /// the count of its release.
     fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
         if self.lacks_database {
             return false;
@@ -521,7 +524,8 @@ impl Recorder {
         }
     }
 
-    /// Whether the leader needs `report` now. If only counts have changed, it waits for the interval.
+    /// Whether the leader needs `report` now. If only counts have changed, it waits for the
+    /// interval.
     fn is_report_due(&self, report: &TrafficReport, now: Timestamp) -> bool {
         let Some((reported_at, last)) = &self.last_report else {
             return true;

@@ -1,9 +1,9 @@
 //! Counts Lua errors by plugin, release and source line, in bounded memory.
 //!
-//! Errors of one line that follow each other closely form a *series*. An entry has the first and the
-//! latest time of its present series (`ongoing`), and the end of the one before (`earlier`). Its
-//! *pattern* is the part of the message that all its errors share, by which the same error can be
-//! recognized in another release.
+//! Errors of one line that follow each other closely form a *series*. An entry has the first and
+//! the latest time of its present series (`ongoing`), and the end of the one before (`earlier`).
+//! Its *pattern* is the part of the message that all its errors share, by which the same error can
+//! be recognized in another release.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::digest::Digest;
@@ -27,7 +27,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts an error. Without `now` it joins no series, because it says nothing about the present.
+    /// Counts an error. Without `now` it joins no series, because it says nothing about the
+    /// present.
     pub fn record(
         &mut self,
         occurrence: &UncaughtError,

@@ -13,7 +13,8 @@ use kctl_shared::fault::Fault;
 
 use super::plan::write_secret;
 
-/// The agents renew their certificates themselves; a cluster that was stopped for some weeks can still start.
+/// The agents renew their certificates themselves; a cluster that was stopped for some weeks can
+/// still start.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 
 /// The certificate authority and the administrator's token of one cluster.

@@ -84,7 +84,8 @@ pub async fn wait_until_ready(plan: &Plan, timeout: Duration) -> Result<StatusVi
     }
 }
 
-/// The version of `plugin` that a node's Kong reports (empty before Kong 3.0), or `None` if the plugin is not loaded.
+/// The version of `plugin` that a node's Kong reports (empty before Kong 3.0), or `None` if the
+/// plugin is not loaded.
 ///
 /// # Errors
 /// `UNREACHABLE`.

@@ -177,7 +177,8 @@ pub(super) fn write_secret(path: &Path, text: &str) -> Result<(), Fault> {
     write_private(path, text.as_bytes()).map_err(|e| dir_fault(path, &e))
 }
 
-/// The name of the stand-in's executable. Fails for versions before 1.2, in which the sample plugin does not load.
+/// The name of the stand-in's executable. Fails for versions before 1.2, in which the sample plugin
+/// does not load.
 fn stand_in_name(version: Option<&str>) -> Result<String, Fault> {
     let Some(version) = version else {
         return Ok("kong".into());
@@ -254,7 +255,8 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Deletes everything that the cluster left in its directory, and the directory unless it had something before.
+    /// Deletes everything that the cluster left in its directory, and the directory unless it had
+    /// something before.
     ///
     /// # Errors
     /// A file cannot be deleted.

@@ -1,4 +1,5 @@
-//! Reserves ports for a cluster. They stay reserved while the process that listens on one of them restarts.
+//! Reserves ports for a cluster. They stay reserved while the process that listens on one of them
+//! restarts.
 
 use std::io;
 use std::net::TcpListener;
@@ -20,7 +21,8 @@ const MAX_ATTEMPTS: usize = 10_000;
 /// kernel releases when this process ends.
 static PORT_LOCKS: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
 
-/// Reserves ports on loopback until this process ends. Every process that reserves ports here gets different ones.
+/// Reserves ports on loopback until this process ends. Every process that reserves ports here gets
+/// different ones.
 ///
 /// # Errors
 /// `NO_PORT`.

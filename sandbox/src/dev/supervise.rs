@@ -22,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::plan::{Member, Node, Plan};
 
-/// Minimum time between two starts of the same process. It keeps a crash loop from using a whole processor.
+/// Minimum time between two starts of the same process. It keeps a crash loop from using a whole
+/// processor.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two looks for Kong's master, which is not a child of this process.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -187,7 +188,8 @@ async fn run_kong(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
         .await
         .map_err(|e| failed(&e))?;
     if output.status.success() {
-        // Tells the agent that this master got no variables. After a stop there is no pid file to copy.
+        // Tells the agent that this master got no variables. After a stop there is no pid file to
+        // copy.
         let _ = std::fs::copy(
             node.prefix.join("pids/nginx.pid"),
             node.prefix.join("pids/plain-start.pid"),
@@ -223,7 +225,8 @@ fn spawn_daemon(executable: &Path, verb: &str, config: &Path, log: File) -> io::
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log);
-    // A separate process group: Ctrl-C only reaches the supervisor, which then ends everything in order.
+    // A separate process group: Ctrl-C only reaches the supervisor, which then ends everything in
+    // order.
     command
         .process_group(0)
         .kill_on_drop(true)

@@ -22,8 +22,8 @@ use super::{enterprise, version};
 /// Where `kong` looks when no `-c` is given.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/kong/kong.conf", "/etc/kong.conf"];
 
-/// Whether this stand-in is installed as the machine's Kong. One in a build directory or a development cluster is not,
-/// and leaves the default files to the real Kong that may own them.
+/// Whether this stand-in is installed as the machine's Kong. One in a build directory or a
+/// development cluster is not, and leaves the default files to the real Kong that may own them.
 pub fn is_installed() -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
     let program = Path::new(&program);
@@ -161,7 +161,8 @@ impl Conf {
         self.loaded_plugins().iter().any(|name| name == plugin)
     }
 
-    /// The names in `plugins`, with `bundled` spelled out. `off` first means none at all, elsewhere it is skipped.
+    /// The names in `plugins`, with `bundled` spelled out. `off` first means none at all, elsewhere
+    /// it is skipped.
     pub fn loaded_plugins(&self) -> Vec<String> {
         let mut items = if version::since(0, 14, 0) {
             grammar::items(self.text("plugins"))

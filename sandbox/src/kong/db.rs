@@ -1,8 +1,9 @@
 //! The datastore of a node: entities in one JSON file.
 //!
-//! With `database = postgres`, the file belongs to the group: it lies in the directory that `pg_host` names, as a
-//! Postgres socket would, and all nodes with the same directory and `pg_database` share it. A missing directory means
-//! that the database is down. With `database = off`, the file belongs to the node, at the place of Kong's LMDB.
+//! With `database = postgres`, the file belongs to the group: it lies in the directory that
+//! `pg_host` names, as a Postgres socket would, and all nodes with the same directory and
+//! `pg_database` share it. A missing directory means that the database is down. With
+//! `database = off`, the file belongs to the node, at the place of Kong's LMDB.
 
 mod declarative;
 mod errors;
@@ -117,7 +118,8 @@ struct FileStamp {
 /// Access to one datastore.
 #[derive(Debug)]
 pub struct Store {
-    /// The JSON file. `None` if `pg_host` is no absolute path, which counts as an unreachable database.
+    /// The JSON file. `None` if `pg_host` is no absolute path, which counts as an unreachable
+    /// database.
     path: Option<PathBuf>,
     shared: bool,
     /// The data that was read last. It is reused while the file is unchanged.
@@ -151,8 +153,8 @@ impl Store {
         }
     }
 
-    /// Whether the store stands for Postgres, which other nodes may share. Otherwise it is the private
-    /// store of a node without a database.
+    /// Whether the store stands for Postgres, which other nodes may share. Otherwise it is the
+    /// private store of a node without a database.
     pub fn is_database(&self) -> bool {
         self.shared
     }

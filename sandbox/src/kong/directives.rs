@@ -196,7 +196,8 @@ pub fn check(conf: &Conf) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a request passes an injected `if ($http_NAME != VALUE) { return 403; }` of the server `block`.
+/// Whether a request passes an injected `if ($http_NAME != VALUE) { return 403; }` of the server
+/// `block`.
 pub fn is_request_allowed(conf: &Conf, block: &str, headers: &http::HeaderMap) -> bool {
     let family = format!("nginx_{block}_");
     conf.settings()

@@ -1,5 +1,5 @@
-//! Simulates two checks of Kong Enterprise: its licence, and the token for its Admin API. They follow
-//! Kong's manual, not a recording of a real Kong.
+//! Simulates two checks of Kong Enterprise: its licence, and the token for its Admin API. They
+//! follow Kong's manual, not a recording of a real Kong.
 
 use http::HeaderMap;
 use serde_json::json;
@@ -16,7 +16,8 @@ pub const SETTINGS: [&str; 4] = [
     "license_path",
 ];
 
-/// From 3.10 on, a Kong starts only with a licence, unless a database or a control plane can bring one. Any text is a licence.
+/// From 3.10 on, a Kong starts only with a licence, unless a database or a control plane can bring
+/// one. Any text is a licence.
 pub fn check_licence(conf: &Conf) -> Result<(), String> {
     let is_standalone = !conf.has_database() && conf.text("role") == "traditional";
     let has_licence = conf
@@ -31,7 +32,8 @@ pub fn check_licence(conf: &Conf) -> Result<(), String> {
     Ok(())
 }
 
-/// With `enforce_rbac`, a request needs a token in the header that `rbac_auth_header` names. Any text is a token.
+/// With `enforce_rbac`, a request needs a token in the header that `rbac_auth_header` names. Any
+/// text is a token.
 pub fn check_token(conf: &Conf, headers: &HeaderMap) -> Result<(), ApiError> {
     let header = conf.get("rbac_auth_header").unwrap_or("Kong-Admin-Token");
     if matches!(conf.text("enforce_rbac"), "" | "off") || headers.contains_key(header) {

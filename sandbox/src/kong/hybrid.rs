@@ -1,7 +1,8 @@
 //! Hybrid mode: a control plane sends its configuration to its data planes.
 //!
-//! Kong pushes it over a WebSocket with mutual TLS. Here data planes poll several times a second over plain HTTP. What
-//! is sent, who gets it, and what both sides report are the same as with Kong.
+//! Kong pushes it over a WebSocket with mutual TLS. Here data planes poll several times a second
+//! over plain HTTP. What is sent, who gets it, and what both sides report are the same as with
+//! Kong.
 
 mod control;
 mod data;

@@ -28,8 +28,9 @@ use crate::kong::raw;
 pub use entities::{EntityInput, Refusal, complete};
 pub use sources::{KONG_LUA, find as source};
 
-/// Runs a chunk in a coroutine and returns its error with the traceback that nginx would print: without the frames of
-/// the guard itself, in the outer traceback and in those that Kong has put into the message.
+/// Runs a chunk in a coroutine and returns its error with the traceback that nginx would print:
+/// without the frames of the guard itself, in the outer traceback and in those that Kong has put
+/// into the message.
 const GUARD: &str = r#"
 local main = ...
 local failure
@@ -77,7 +78,8 @@ pub struct Host {
     pub node_id: String,
     /// Where the VM runs.
     pub phase: Cell<Phase>,
-    /// Number of this worker. As in nginx, it is 0 in the first init of a master and absent in a reload.
+    /// Number of this worker. As in nginx, it is 0 in the first init of a master and absent in a
+    /// reload.
     pub worker_id: Cell<Option<u64>>,
     /// Number of workers.
     pub worker_count: Cell<usize>,
@@ -143,7 +145,8 @@ pub enum CoroutineStop {
 }
 
 impl Engine {
-    /// Starts a VM. `search` are the module search paths as nginx or the command line would have them.
+    /// Starts a VM. `search` are the module search paths as nginx or the command line would have
+    /// them.
     pub fn new(host: Rc<Host>, search: &paths::SearchPaths) -> mlua::Result<Self> {
         let lua = raw::lua();
         let functions = host::functions(&lua, &host)?;

@@ -43,7 +43,8 @@ fn master_title(prefix: &Path) -> String {
 /// The command that starts the nginx of a prefix: this executable again.
 pub fn command(prefix: &Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
-    // The last argument only reserves space: the process title overwrites the arguments and must fit.
+    // The last argument only reserves space: the process title overwrites the arguments and must
+    // fit.
     command
         .arg0(format!("kong-{}", version::simulated()))
         .arg(VERB)
@@ -53,7 +54,8 @@ pub fn command(prefix: &Path) -> Command {
     command
 }
 
-/// Runs `nginx -p PREFIX -c nginx.conf`, with which the entrypoint of Kong's image ends. With `-t`, only tests the prefix.
+/// Runs `nginx -p PREFIX -c nginx.conf`, with which the entrypoint of Kong's image ends. With `-t`,
+/// only tests the prefix.
 pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let prefix = args.iter().skip_while(|arg| *arg != "-p").nth(1);
@@ -82,7 +84,8 @@ pub fn main(prefix: Option<OsString>) -> ExitCode {
     if let Some(title) = &title {
         title.set(&master_title(&prefix));
     }
-    // Kong's own processes are called nginx; a name that cannot be set only looks different in `ps`.
+    // Kong's own processes are called nginx; a name that cannot be set only looks different in
+    // `ps`.
     let _ = rustix::thread::set_name(c"nginx");
     match start(&prefix, title) {
         Ok(()) => ExitCode::SUCCESS,

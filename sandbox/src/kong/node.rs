@@ -187,8 +187,8 @@ impl Node {
         }
     }
 
-    /// Rebuilds router and iterator if they are older than the newest known version. A plugin row without its plugin
-    /// prevents any rebuild of the iterator; the stale one stays in service.
+    /// Rebuilds router and iterator if they are older than the newest known version. A plugin row
+    /// without its plugin prevents any rebuild of the iterator; the stale one stays in service.
     pub fn rebuild_if_due(&self) {
         let writes = self.shared.config_version();
         let has_local_writes = self.local_writes.replace(writes) != writes;
@@ -236,7 +236,8 @@ impl Node {
         self.shared.count_iterator_build();
     }
 
-    /// Replaces the configuration of a node without a database: in this worker at once, in the others soon.
+    /// Replaces the configuration of a node without a database: in this worker at once, in the
+    /// others soon.
     pub fn replace(&self, new: Data) -> Result<(), ApiError> {
         self.store()
             .write(|data: &mut Data| -> Result<(), ApiError> {

@@ -3,8 +3,8 @@
 //! A server has a *query command*, which prints its plugins, and a *start command*, which Kong's
 //! first worker runs.
 //!
-//! The protocol is the stand-in's own. For each request, it sends a line of JSON with `config` and `headers`. The server answers
-//! with a status code to end the request, or with an empty line.
+//! The protocol is the stand-in's own. For each request, it sends a line of JSON with `config` and
+//! `headers`. The server answers with a status code to end the request, or with an empty line.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
@@ -51,8 +51,8 @@ impl Server {
         }
     }
 
-    /// Kong 3.1 to 3.4 use a server only after they have checked it, and they check only the servers
-    /// that they start.
+    /// Kong 3.1 to 3.4 use a server only after they have checked it, and they check only the
+    /// servers that they start.
     fn is_usable(&self) -> bool {
         self.start.is_some() || !version::since(3, 1, 0) || version::since(3, 5, 0)
     }

@@ -45,7 +45,8 @@ pub fn pid_file(prefix: &Path) -> PathBuf {
     })
 }
 
-/// Creates the directories and log files of a prefix without touching its configuration. True if the prefix was new.
+/// Creates the directories and log files of a prefix without touching its configuration. True if
+/// the prefix was new.
 pub fn create(conf: &Conf) -> io::Result<bool> {
     let prefix = conf.prefix();
     let is_new = !prefix.exists();
@@ -129,7 +130,8 @@ fn check_rights(conf: &Conf) -> Result<(), String> {
     Ok(())
 }
 
-/// Replaces `.kong_env` atomically, because commands may run at the same time. Its owner's group can read it.
+/// Replaces `.kong_env` atomically, because commands may run at the same time. Its owner's group
+/// can read it.
 fn write_env(conf: &Conf, prefix: &Path) -> io::Result<()> {
     let mut text = HEADER.to_owned();
     for (key, value) in conf.settings() {

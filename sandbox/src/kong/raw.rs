@@ -1,9 +1,10 @@
-//! All unsafe code: rewriting argv, forking workers, waiting for signals, memory shared by a process tree, and a LuaJIT
-//! with all of its libraries.
+//! All unsafe code: rewriting argv, forking workers, waiting for signals, memory shared by a
+//! process tree, and a LuaJIT with all of its libraries.
 //!
-//! Kong's workers are forks of the nginx master: they carry the Lua code of the last initialisation in memory, share
-//! its sockets, and appear in `ps` with the titles that nginx gives them. Safe Rust cannot do any of that, so this file
-//! contains it, behind functions with few and documented conditions of use.
+//! Kong's workers are forks of the nginx master: they carry the Lua code of the last initialisation
+//! in memory, share its sockets, and appear in `ps` with the titles that nginx gives them. Safe
+//! Rust cannot do any of that, so this file contains it, behind functions with few and documented
+//! conditions of use.
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_void};
@@ -78,14 +79,16 @@ pub struct Signal {
     pub sender: i32,
 }
 
-/// Blocks the master's signals so that [`wait_signal`] receives them one at a time. Call before any thread exists.
+/// Blocks the master's signals so that [`wait_signal`] receives them one at a time. Call before any
+/// thread exists.
 pub fn block_signals() {
     let set = master_set();
     // SAFETY: `set` is initialised and outlives the call; a null old-set pointer is allowed.
     unsafe { sigprocmask(SIG_BLOCK, &set, std::ptr::null_mut()) };
 }
 
-/// Unblocks the signals that [`block_signals`] blocked. A worker calls it once its own handlers are installed.
+/// Unblocks the signals that [`block_signals`] blocked. A worker calls it once its own handlers are
+/// installed.
 pub fn unblock_signals() {
     let set = master_set();
     // SAFETY: as in `block_signals`.
@@ -104,7 +107,8 @@ fn master_set() -> SigSet {
     set
 }
 
-/// Waits for the next blocked signal, at most `timeout`. Signals of one kind that pile up are one signal, as for nginx.
+/// Waits for the next blocked signal, at most `timeout`. Signals of one kind that pile up are one
+/// signal, as for nginx.
 pub fn wait_signal(timeout: Duration) -> Option<Signal> {
     let set = master_set();
     let mut info = SigInfo {
@@ -136,9 +140,11 @@ pub enum Fork {
     Parent(i32),
 }
 
-/// Forks the calling process. The process must have one thread only: the master never starts another.
+/// Forks the calling process. The process must have one thread only: the master never starts
+/// another.
 pub fn fork_process() -> io::Result<Fork> {
-    // SAFETY: single-threaded by the contract above, so no lock can be held by a thread that does not exist in the child.
+    // SAFETY: single-threaded by the contract above, so no lock can be held by a thread that does
+    // not exist in the child.
     match unsafe { fork() } {
         0 => Ok(Fork::Child),
         pid if pid > 0 => Ok(Fork::Parent(pid)),
@@ -163,13 +169,15 @@ pub fn shared_cells(count: usize) -> io::Result<&'static [AtomicU64]> {
     if address as isize == -1 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the mapping is page aligned, zeroed, `bytes` long, never unmapped, and only ever used as atomics.
+    // SAFETY: the mapping is page aligned, zeroed, `bytes` long, never unmapped, and only ever used
+    // as atomics.
     Ok(unsafe { std::slice::from_raw_parts(address as *const AtomicU64, count) })
 }
 
 /// A LuaJIT with everything OpenResty gives its code: ffi, debug, jit, and C module search paths.
 pub fn lua() -> Lua {
-    // SAFETY: the stand-in runs plugins with the trust Kong gives them; nothing in this process is protected from them.
+    // SAFETY: the stand-in runs plugins with the trust Kong gives them; nothing in this process is
+    // protected from them.
     unsafe { Lua::unsafe_new_with(StdLib::ALL, LuaOptions::default()) }
 }
 
@@ -181,10 +189,12 @@ pub struct Title {
 }
 
 impl Title {
-    /// Takes possession of the argv memory: the environment is moved to the heap first, as nginx does, which also
-    /// leaves `/proc/PID/environ` empty. `std::env::args` must not be used afterwards.
+    /// Takes possession of the argv memory: the environment is moved to the heap first, as nginx
+    /// does, which also leaves `/proc/PID/environ` empty. `std::env::args` must not be used
+    /// afterwards.
     pub fn claim() -> Option<Self> {
-        // qemu-user fakes the second file, without the addresses. Linux before 3.17 lacks the first.
+        // qemu-user fakes the second file, without the addresses. Linux before 3.17 lacks the
+        // first.
         let files = ["/proc/thread-self/stat", "/proc/self/stat"];
         let stat = files
             .into_iter()
@@ -200,7 +210,8 @@ impl Title {
 
         let variables: Vec<_> = std::env::vars_os().collect();
         for (key, value) in variables {
-            // SAFETY: called before any thread exists; replacing a variable by its own value copies it to the heap.
+            // SAFETY: called before any thread exists; replacing a variable by its own value copies
+            // it to the heap.
             unsafe { std::env::set_var(key, value) };
         }
         let capacity = if is_contiguous {
@@ -216,8 +227,8 @@ impl Title {
         let bytes = title.as_bytes();
         let length = bytes.len().min(self.capacity.saturating_sub(1));
         let area = self.start as *mut u8;
-        // SAFETY: [start, start + capacity) is the process's own writable argv/environ area, found in its `stat`;
-        // after `claim` nothing else reads or writes it.
+        // SAFETY: [start, start + capacity) is the process's own writable argv/environ area, found
+        // in its `stat`; after `claim` nothing else reads or writes it.
         unsafe {
             std::ptr::write_bytes(area, 0, self.capacity);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), area, length);

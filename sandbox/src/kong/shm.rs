@@ -1,7 +1,9 @@
-//! The part of nginx's shared memory from which Kong answers requests about its health and identity.
+//! The part of nginx's shared memory from which Kong answers requests about its health and
+//! identity.
 //!
-//! Kong keeps worker pids, build counters and the drain state in the `kong` dictionary. Every initialisation flushes
-//! it before anything can fail. So a refused reload makes a node "not ready", although it still serves requests.
+//! Kong keeps worker pids, build counters and the drain state in the `kong` dictionary. Every
+//! initialisation flushes it before anything can fail. So a refused reload makes a node "not
+//! ready", although it still serves requests.
 
 mod counters;
 

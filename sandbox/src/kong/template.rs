@@ -42,7 +42,8 @@ pub fn listeners(conf: &Conf) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// The first argument of each such directive in nginx.conf and in the user's files that it includes.
+/// The first argument of each such directive in nginx.conf and in the user's files that it
+/// includes.
 fn arguments(conf: &Conf, directive: &str) -> Vec<String> {
     let mut files = arguments_in_file(conf, "nginx.conf", "include");
     // Kong's own files are called `nginx-*`.

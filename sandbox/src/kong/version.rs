@@ -1,5 +1,6 @@
-//! The version of Kong that this process simulates. The name of the executable selects it, such as `kong-2.8.5`; `kong`
-//! alone means the newest version. It never changes while a process runs, so it is global.
+//! The version of Kong that this process simulates. The name of the executable selects it, such as
+//! `kong-2.8.5`; `kong` alone means the newest version. It never changes while a process runs, so
+//! it is global.
 
 use std::fmt;
 use std::sync::OnceLock;

@@ -1,4 +1,5 @@
-//! Adding, upgrading and deleting a plugin's files takes effect only when the master loads Kong again.
+//! Adding, upgrading and deleting a plugin's files takes effect only when the master loads Kong
+//! again.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! The Admin API answers requests like a real Kong 3.9.1. `tests/recorded` has requests and answers.
+//! The Admin API answers requests like a real Kong 3.9.1. `tests/recorded` has requests and
+//! answers.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -11,7 +11,8 @@ use crate::node::{Datastore, EMPTY_CONFIG, GOLDEN_SCHEMA, NO_ANSWER, Node};
 struct BrokenPlugin {
     name: &'static str,
     modules: &'static [(&'static str, &'static str)],
-    /// First lines of what follows `init_by_lua error: `, with `<STRATEGY>` for the datastore's name.
+    /// First lines of what follows `init_by_lua error: `, with `<STRATEGY>` for the datastore's
+    /// name.
     refusal: &'static str,
     /// The end of the traceback before Kong's own init frames; empty if it only has those.
     frames: &'static str,

@@ -1,4 +1,5 @@
-//! After a reload, old workers *drain*: they finish their open requests with the old code, and exit.
+//! After a reload, old workers *drain*: they finish their open requests with the old code, and
+//! exit.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! Taking a plugin out of `plugins` while it is still configured: Kong refuses a reload, and a restart
-//! leaves the node down.
+//! Taking a plugin out of `plugins` while it is still configured: Kong refuses a reload, and a
+//! restart leaves the node down.
 
 use crate::node::{Datastore, EMPTY_CONFIG, Node, ONE_ROUTE_CONFIG};
 

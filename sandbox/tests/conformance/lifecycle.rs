@@ -1,4 +1,5 @@
-//! `kong start`, `health`, `stop` and `quit`: their output, the files in the prefix, and the processes.
+//! `kong start`, `health`, `stop` and `quit`: their output, the files in the prefix, and the
+//! processes.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::thread;

@@ -1,7 +1,8 @@
 //! Compares the stand-in with the behaviour of a real Kong 3.9.1.
 //!
-//! Each file is one scenario: commands, exit codes, texts and states of a real Kong, with a DB-less node or with nodes
-//! on one database. With `KONG_GOLDEN` set to a directory of recordings, `transcripts` compares the recorded texts too.
+//! Each file is one scenario: commands, exit codes, texts and states of a real Kong, with a DB-less
+//! node or with nodes on one database. With `KONG_GOLDEN` set to a directory of recordings,
+//! `transcripts` compares the recorded texts too.
 
 // Tests may panic, and so may their helpers outside of #[test] functions.
 #![allow(clippy::unwrap_used)]

@@ -2,7 +2,8 @@
 
 use crate::node::{ADMIN_PORT, Answer, Datastore, Node, ONE_ROUTE_CONFIG, STATUS_PORT};
 
-/// Continues [`ONE_ROUTE_CONFIG`] with a second route, and a service whose upstream does not listen.
+/// Continues [`ONE_ROUTE_CONFIG`] with a second route, and a service whose upstream does not
+/// listen.
 const MORE_ROUTES: &str = r#"  - name: broken
     paths: ["/broken"]
 - name: dead

@@ -247,7 +247,8 @@ impl Node {
         self.write_plugin(name, &modules);
     }
 
-    /// Runs `kong` with the words of `line`, in which `<CONF>`, `<PREFIX>` and `<TMP>` are replaced.
+    /// Runs `kong` with the words of `line`, in which `<CONF>`, `<PREFIX>` and `<TMP>` are
+    /// replaced.
     pub fn kong(&self, line: &str) -> CommandOutput {
         self.kong_with_env(line, &[])
     }
@@ -316,8 +317,8 @@ impl Node {
         self.wait_until("the node is ready", || self.readiness().status == 200);
     }
 
-    /// Reloads, creates a plugin entity and reloads again, so that every worker has it. Without the second reload, each
-    /// worker would load it on its own timer.
+    /// Reloads, creates a plugin entity and reloads again, so that every worker has it. Without the
+    /// second reload, each worker would load it on its own timer.
     pub fn configure_plugin(&self, body: &str) -> Value {
         self.reload_and_wait();
         let created = self.post("/plugins", body);
@@ -422,7 +423,8 @@ impl Node {
         TcpStream::connect((self.ip.as_str(), PROXY_PORT)).unwrap()
     }
 
-    /// Starts a request whose response never ends. It occupies a worker until the stream is dropped.
+    /// Starts a request whose response never ends. It occupies a worker until the stream is
+    /// dropped.
     pub fn open_endless_request(&self) -> TcpStream {
         let mut stream = self.connect_to_proxy();
         write!(stream, "GET /a?delay=forever HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();

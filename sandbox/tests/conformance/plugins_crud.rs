@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use crate::node::Node;
 
-/// A node with the service `s1`, its route `r1` and the consumer `bob`, and its database's directory.
+/// A node with the service `s1`, its route `r1` and the consumer `bob`, and its database's
+/// directory.
 fn start_node() -> (tempfile::TempDir, Node) {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());

@@ -1,5 +1,5 @@
-//! The ways to test a configuration beside a running node: `kong config parse`, and a second Kong in
-//! a scratch prefix.
+//! The ways to test a configuration beside a running node: `kong config parse`, and a second Kong
+//! in a scratch prefix.
 
 use crate::node::{Datastore, EMPTY_CONFIG, Node, cli_error};
 

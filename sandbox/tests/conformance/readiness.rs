@@ -113,7 +113,8 @@ fn settings_that_nginx_refuses_are_seen_by_the_command() {
     assert_eq!(node.workers(), old);
     assert_eq!(node.readiness().status, 200);
 
-    // The line stays in .kong_env, so correcting the file is not enough; `kong prepare` is needed too.
+    // The line stays in .kong_env, so correcting the file is not enough; `kong prepare` is needed
+    // too.
     node.unset_conf("nginx_proxy_no_such_directive");
     assert_eq!(node.kong("reload -c <CONF> -p <PREFIX>").code, 1);
     assert_eq!(node.kong("prepare -c <CONF> -p <PREFIX>").code, 0);

@@ -1,7 +1,7 @@
 //! Sends the requests of a recording and compares the answers.
 //!
-//! A recording lists requests, `> POST /plugins` and `> BODY`, each with its answer, `< HTTP 201` and the body. Ids that
-//! the server chose, times, and the order of keys may differ.
+//! A recording lists requests, `> POST /plugins` and `> BODY`, each with its answer, `< HTTP 201`
+//! and the body. Ids that the server chose, times, and the order of keys may differ.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Kong keeps serving if a plugin is removed in this order: its entities, its name in `plugins`, its files.
+//! Kong keeps serving if a plugin is removed in this order: its entities, its name in `plugins`,
+//! its files.
 
 use crate::node::Node;
 

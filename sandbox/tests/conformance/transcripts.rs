@@ -17,7 +17,8 @@ fn recordings_dir() -> PathBuf {
         .expect("KONG_GOLDEN names a directory of recordings")
 }
 
-/// The text without what differs between runs: addresses, the order of type names, Kong's default search path.
+/// The text without what differs between runs: addresses, the order of type names, Kong's default
+/// search path.
 fn normalize(text: &str) -> String {
     let address = regex::Regex::new(r"\[C\]: at 0x[0-9a-f]+").unwrap();
     let types = regex::Regex::new(r#"expected one of: [a-z, ]+"#).unwrap();

@@ -2,10 +2,11 @@
 //!
 //! What Kong does to a configuration, and therefore what must not count as a difference:
 //!
-//! - It fills in defaults. A record that is missing starts from the record's own default, a record that is given does
-//!   not.
+//! - It fills in defaults. A record that is missing starts from the record's own default, a record
+//!   that is given does not.
 //! - It keeps an explicit null instead of the default, except in a required field.
-//! - An empty string is no value, unless the schema says `len_min: 0`: Kong rejects it, and returns an old one as null.
+//! - An empty string is no value, unless the schema says `len_min: 0`: Kong rejects it, and returns
+//!   an old one as null.
 //! - It returns old names beside the new ones (see [`crate::schema::Alias`]).
 //! - Sets have no order and no duplicates. Numbers have 14 digits, and `1.0` returns as `1`.
 //! - An empty map can look like an empty list, because Lua has one type for both.
@@ -22,8 +23,8 @@ pub use writable::build_writable;
 
 use crate::schema::{Field, Kind, Record, Schema};
 
-/// The canonical form: every field of the schema with its value, fields that the schema does not know dropped.
-/// Generated values that are missing stay null. Idempotent.
+/// The canonical form: every field of the schema with its value, fields that the schema does not
+/// know dropped. Generated values that are missing stay null. Idempotent.
 pub fn canonicalize(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
     canonical_record(&schema.config, config)
 }

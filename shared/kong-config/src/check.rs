@@ -1,5 +1,5 @@
-//! Checks a wanted configuration against the plugin's schema: names and types of its fields. Ranges and other rules are
-//! left to Kong's own validation.
+//! Checks a wanted configuration against the plugin's schema: names and types of its fields. Ranges
+//! and other rules are left to Kong's own validation.
 
 use kctl_shared::codes::Code;
 use serde_json::{Map, Value};
@@ -61,8 +61,8 @@ impl Checker {
         }
     }
 
-    /// Kong rejects a configuration whose old and new names of a field have different values. A mask under the old name
-    /// asks for no change, so it contradicts nothing.
+    /// Kong rejects a configuration whose old and new names of a field have different values. A
+    /// mask under the old name asks for no change, so it contradicts nothing.
     fn check_alias(
         &mut self,
         record: &Record,

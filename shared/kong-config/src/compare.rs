@@ -1,7 +1,8 @@
 //! Compares the wanted configurations with those that a Kong has.
 //!
-//! A configuration is identified by its plugin and its scope, because Kong allows one entity for each. Ids and instance
-//! names are attributes: the entity of the same scope keeps its id, unless the user asks for another one.
+//! A configuration is identified by its plugin and its scope, because Kong allows one entity for
+//! each. Ids and instance names are attributes: the entity of the same scope keeps its id, unless
+//! the user asks for another one.
 //!
 //! An *entry* is a configuration that the user wants; a *live entity* is one that Kong has; a
 //! *scope* is the service, route, consumer or consumer group that either is limited to.
@@ -47,7 +48,8 @@ pub struct Input<'a> {
     pub objects: &'a Objects,
     /// Ids of the entities that kctl manages. Others are never changed.
     pub owned: &'a BTreeSet<String>,
-    /// Take over entities that kctl does not manage if an entry describes the same plugin and scope.
+    /// Take over entities that kctl does not manage if an entry describes the same plugin and
+    /// scope.
     pub adopt: bool,
     /// Delete owned entities that no entry describes.
     pub delete: bool,
@@ -56,8 +58,8 @@ pub struct Input<'a> {
 /// The difference between what is wanted and what Kong has.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// Sorted by plugin and scope; [`crate::order::order`] turns them into writes. Incomplete if there are problems: do
-    /// not apply them then.
+    /// Sorted by plugin and scope; [`crate::order::order`] turns them into writes. Incomplete if
+    /// there are problems: do not apply them then.
     pub changes: Vec<Change>,
     /// How many entries Kong already has as described.
     pub unchanged: usize,
@@ -90,8 +92,9 @@ pub struct Change {
     pub old_instance_name: Option<String>,
     /// What changes. For a creation or deletion: what differs from the plugin's defaults.
     pub fields: Vec<FieldChange>,
-    /// The complete entity for `PUT /plugins/ID`, secrets included; `None` for a deletion. It can also be an element of
-    /// `plugins` in a declarative configuration, even if the objects that it refers to have only names there.
+    /// The complete entity for `PUT /plugins/ID`, secrets included; `None` for a deletion. It can
+    /// also be an element of `plugins` in a declarative configuration, even if the objects that it
+    /// refers to have only names there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<PackedJson>,
 }
@@ -143,7 +146,8 @@ pub fn compare(input: &Input) -> Comparison {
 }
 
 impl Change {
-    /// Whether Kong's entity lacks nothing but kctl's tag. decK drops it whenever it writes the same configuration.
+    /// Whether Kong's entity lacks nothing but kctl's tag. decK drops it whenever it writes the
+    /// same configuration.
     pub fn only_adds_tag(&self) -> bool {
         let [FieldChange { path, old, new, .. }] = &self.fields[..] else {
             return false;

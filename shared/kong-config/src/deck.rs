@@ -77,8 +77,9 @@ pub struct LocatedEntry {
 }
 
 impl LocatedEntry {
-    /// The place of a field: `enabled`, `config.redis.host`, `config.paths[0]` or `config.paths.0`. The place of the
-    /// nearest field around it if the file does not have it. Values from `_plugin_configs` are found there.
+    /// The place of a field: `enabled`, `config.redis.host`, `config.paths[0]` or `config.paths.0`.
+    /// The place of the nearest field around it if the file does not have it. Values from
+    /// `_plugin_configs` are found there.
     pub fn place_of(&self, field: &str) -> FilePosition {
         let at = self.lines.find(field);
         let file = self
@@ -99,8 +100,8 @@ impl LocatedEntry {
     }
 }
 
-/// A plugin that the files ask for in `_kctl: {plugins: [{name, version, source}]}`. decK rejects files with `_kctl`, so
-/// teams that use both keep it in a file of its own.
+/// A plugin that the files ask for in `_kctl: {plugins: [{name, version, source}]}`. decK rejects
+/// files with `_kctl`, so teams that use both keep it in a file of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PluginRequirement {
     pub name: String,
@@ -112,11 +113,13 @@ pub struct PluginRequirement {
 
 /// Reads a set of files as one configuration. `env` looks up environment variables.
 ///
-/// What depends on Kong is left to [`crate::compare`]: schemas, references, and entries that exclude each other.
+/// What depends on Kong is left to [`crate::compare`]: schemas, references, and entries that
+/// exclude each other.
 ///
 /// # Errors
 ///
-/// All problems that can be found in one go, in the order of the files. Their codes are the constants of [`problem`].
+/// All problems that can be found in one go, in the order of the files. Their codes are the
+/// constants of [`problem`].
 pub fn read(
     files: &[Source<'_>],
     env: &dyn Fn(&str) -> Option<String>,

@@ -1,5 +1,5 @@
-//! The declarative configuration of a Kong without a database. The file belongs to its owner; kctl changes only its own
-//! entries in it.
+//! The declarative configuration of a Kong without a database. The file belongs to its owner; kctl
+//! changes only its own entries in it.
 //!
 //! - [`document`] parses the file, and remembers where each value is in the text.
 //! - [`entities`] flattens its nested entities into one list.

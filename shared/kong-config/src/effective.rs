@@ -2,8 +2,8 @@
 //!
 //! Facts from Kong 3.9's plugin iterator and the Enterprise documentation:
 //!
-//! - Consumer and consumer groups are known only after a plugin has authenticated the request. Plugins that run before
-//!   that see neither.
+//! - Consumer and consumer groups are known only after a plugin has authenticated the request.
+//!   Plugins that run before that see neither.
 //! - Disabled configurations do not count.
 //! - Of several consumer groups of a consumer, the first one by name wins.
 
@@ -47,8 +47,8 @@ const PRECEDENCE: [&[ScopeKind]; 12] = {
     ]
 };
 
-/// The configuration that Kong uses for `request`, of the enabled configurations of one plugin with these scopes (ids).
-/// `None`: the plugin does not run.
+/// The configuration that Kong uses for `request`, of the enabled configurations of one plugin with
+/// these scopes (ids). `None`: the plugin does not run.
 pub fn effective(scopes: &[Scope], request: &Request) -> Option<Effective> {
     let ranks = scopes
         .iter()

@@ -14,7 +14,8 @@ use crate::schema::Schema;
 pub struct Entry {
     /// Name of the plugin.
     pub name: String,
-    /// The id in Kong. Without one, Kong's entity of the same scope keeps its id, and a new one gets a derived id.
+    /// The id in Kong. Without one, Kong's entity of the same scope keeps its id, and a new one
+    /// gets a derived id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     #[serde(default, skip_serializing_if = "Scope::is_global")]
@@ -48,7 +49,8 @@ pub struct Scope {
 }
 
 impl Entry {
-    /// Removes the values whose fields the plugin's schema lacks. If there were any, returns the whole configuration.
+    /// Removes the values whose fields the plugin's schema lacks. If there were any, returns the
+    /// whole configuration.
     pub fn fit(&mut self, schemas: &BTreeMap<String, Schema>) -> Option<PackedJson> {
         let mut config = self.config.unpack();
         let dropped = fit(schemas.get(&self.name)?, &mut config);

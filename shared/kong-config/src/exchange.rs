@@ -1,7 +1,8 @@
 //! What the control plane asks the agent that can reach a Kong, and the answer.
 //!
-//! The control plane stores a [`ConfigSet`] for each group. A [`Request`] changes it. Only the agent knows the objects that names
-//! refer to and the schemas, so the agent combines the two and compares the result with Kong.
+//! The control plane stores a [`ConfigSet`] for each group. A [`Request`] changes it. Only the
+//! agent knows the objects that names refer to and the schemas, so the agent combines the two and
+//! compares the result with Kong.
 //!
 //! This file has the two messages, [`Question`] and [`Answer`], and the agent's [`KongSnapshot`].
 //! [`answer`] computes the changes, and [`listing`] the list of all configurations.
@@ -136,7 +137,8 @@ pub struct Question {
     /// kctl writes the configurations into declarative files.
     #[serde(default)]
     pub in_files: bool,
-    /// The caller may not read secrets, so the answer must not depend on their values. Needs an agent of feature level 3.
+    /// The caller may not read secrets, so the answer must not depend on their values. Needs an
+    /// agent of feature level 3.
     #[serde(default)]
     pub blind: bool,
 }
@@ -172,7 +174,8 @@ pub struct Answer {
 pub struct ListedConfig {
     pub entry: Entry,
     pub state: State,
-    /// Kong uses it for the request of the listing; `false`: another one of the same plugin overrides it.
+    /// Kong uses it for the request of the listing; `false`: another one of the same plugin
+    /// overrides it.
     pub effective: Option<bool>,
 }
 
@@ -211,7 +214,8 @@ impl Question {
         needs
     }
 
-    /// The first requested entry with a secret value, if the caller may not compare one: that would confirm a guess.
+    /// The first requested entry with a secret value, if the caller may not compare one: that would
+    /// confirm a guess.
     pub fn find_secret_guess(&self, kong: &KongSnapshot) -> Option<&Entry> {
         if !self.blind {
             return None;

@@ -11,8 +11,8 @@ use crate::schema::Schema;
 use crate::scope::Index;
 use crate::secret::Secrets;
 
-/// The entry for a row of `GET /plugins`: with names instead of ids, without defaults, and with masked secrets. Applying
-/// it changes nothing. `None`: the row is no plugin entity.
+/// The entry for a row of `GET /plugins`: with names instead of ids, without defaults, and with
+/// masked secrets. Applying it changes nothing. `None`: the row is no plugin entity.
 pub fn export(
     row: &Map<String, Value>,
     schema: Option<&Schema>,

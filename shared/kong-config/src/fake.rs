@@ -1,5 +1,5 @@
-//! A Kong in memory, for tests: it stores plugin entities as Kong 3.9.1 does, with its unique constraints. It works on
-//! the schema's JSON and shares no code with the product.
+//! A Kong in memory, for tests: it stores plugin entities as Kong 3.9.1 does, with its unique
+//! constraints. It works on the schema's JSON and shares no code with the product.
 
 mod entries;
 

@@ -78,7 +78,8 @@ fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<St
             (None, None) => {
                 given.insert(name.clone(), old.clone());
             }
-            // A record that had only such values looks like its default, so `config set` leaves it out.
+            // A record that had only such values looks like its default, so `config set` leaves it
+            // out.
             (Some(field), None)
                 if has_unknown_fields(field, old)
                     && canonical_field(field, old) == default_value(field) =>

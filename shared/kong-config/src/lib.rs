@@ -1,4 +1,5 @@
-//! Plugin configurations of Kong: what a user describes, what a Kong has, and the difference. Pure: no IO and no clock.
+//! Plugin configurations of Kong: what a user describes, what a Kong has, and the difference. Pure:
+//! no IO and no clock.
 //!
 //! ```text
 //! deck file ──▶ file ──▶ Entry ─┐

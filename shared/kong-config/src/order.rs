@@ -1,11 +1,13 @@
 //! Orders writes so that Kong never rejects one with a conflict.
 //!
-//! Kong allows each id, each instance name, and each combination of plugin and scope only once. So an entity that gives
-//! up one of them is written before the entity that takes it. Otherwise entities are created and updated first and deleted
-//! last: a service that gets a plugin on its routes instead is never without it.
+//! Kong allows each id, each instance name, and each combination of plugin and scope only once. So
+//! an entity that gives up one of them is written before the entity that takes it. Otherwise
+//! entities are created and updated first and deleted last: a service that gets a plugin on its
+//! routes instead is never without it.
 //!
-//! If instance names move in a circle, one entity is first written without its name. Apart from that, after each write
-//! every entity is in its old or its new state. The whole order can run again, from the start, at any time.
+//! If instance names move in a circle, one entity is first written without its name. Apart from
+//! that, after each write every entity is in its old or its new state. The whole order can run
+//! again, from the start, at any time.
 
 use std::collections::HashMap;
 
@@ -96,8 +98,8 @@ impl<'a> Holders<'a> {
 impl Sorter<'_> {
     /// Writes a change after its *blockers*: the changes that free the id, scope or name it takes.
     ///
-    /// A deletion has no blockers, and at most one update blocks a change, through the instance name.
-    /// So the blocking updates form a chain, which is written from its end.
+    /// A deletion has no blockers, and at most one update blocks a change, through the instance
+    /// name. So the blocking updates form a chain, which is written from its end.
     fn write_after_blockers(&mut self, index: usize) {
         let mut chain = Vec::new();
         let mut next = Some(index);

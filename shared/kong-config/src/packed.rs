@@ -1,6 +1,7 @@
 //! A JSON object in a compact form, for the values that exist once per configuration.
 //!
-//! A tree of [`Value`]s takes about ten times the memory. A comparison keeps thousands of objects and looks into one at a time.
+//! A tree of [`Value`]s takes about ten times the memory. A comparison keeps thousands of objects
+//! and looks into one at a time.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use serde_json::{Map, Value};
 
 /// Serializes and compares like the object. Clones share their bytes.
 ///
-/// The bytes are MessagePack, which keeps every bit of a number. Parsing JSON text again may round, and cause a false difference.
+/// The bytes are MessagePack, which keeps every bit of a number. Parsing JSON text again may round,
+/// and cause a false difference.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "Map<String, Value>", into = "Map<String, Value>")]
 pub struct PackedJson(Arc<[u8]>);

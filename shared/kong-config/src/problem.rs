@@ -18,7 +18,8 @@ pub struct EntryProblem {
     pub message: String,
 }
 
-/// The order in which the problems of one entry are listed: what it refers to, its identity, then its fields.
+/// The order in which the problems of one entry are listed: what it refers to, its identity, then
+/// its fields.
 const ORDER: &[Code] = &[
     Code::CONFIG_REFERENCE_UNKNOWN,
     Code::CONFIG_REFERENCE_AMBIGUOUS,

@@ -1,8 +1,8 @@
 //! What Kong's `GET /schemas/plugins/NAME` says about the configuration of a plugin.
 //!
-//! Unknown attributes are ignored, so the schemas of Kong 2.8 to 3.9 and of Kong Enterprise can be read. Facts about
-//! the answer: functions are missing from it; a default of `{}` can arrive as `[]`; Kong adds `len_min: 1` to a string
-//! field after it validated the first value.
+//! Unknown attributes are ignored, so the schemas of Kong 2.8 to 3.9 and of Kong Enterprise can be
+//! read. Facts about the answer: functions are missing from it; a default of `{}` can arrive as
+//! `[]`; Kong adds `len_min: 1` to a string field after it validated the first value.
 
 mod alias;
 
@@ -110,7 +110,8 @@ impl Schema {
         })
     }
 
-    /// Reads the answer of `GET /schemas/KIND`. The fields of the entity take the place of `config`.
+    /// Reads the answer of `GET /schemas/KIND`. The fields of the entity take the place of
+    /// `config`.
     pub fn of_entity(answer: &Value) -> Self {
         Self {
             config: Record::parse(answer),
@@ -204,8 +205,9 @@ impl Field {
         }
     }
 
-    /// Kong or the plugin generates the value: Kong for `auto`, the plugin with a default that is new after each start
-    /// of Kong (`session`: `secret`). The schema does not mark such defaults, but a fixed default is never encrypted.
+    /// Kong or the plugin generates the value: Kong for `auto`, the plugin with a default that is
+    /// new after each start of Kong (`session`: `secret`). The schema does not mark such defaults,
+    /// but a fixed default is never encrypted.
     pub fn is_generated(&self) -> bool {
         self.auto || (self.encrypted && self.kind == Kind::String && self.default.is_some())
     }

@@ -225,7 +225,8 @@ impl<'a> Index<'a> {
         }
     }
 
-    /// The id of the object that `text` means: a name or an id; for consumers a username, an id or a custom id.
+    /// The id of the object that `text` means: a name or an id; for consumers a username, an id or
+    /// a custom id.
     pub fn find(&self, part: ScopeKind, text: &str) -> Result<&'a str, ResolveError> {
         let Some(names) = self.parts.get(&part) else {
             return Err(ResolveError::Unknown);
@@ -266,7 +267,8 @@ impl<'a> Index<'a> {
         })
     }
 
-    /// The scope without ids, where possible. Without a database, they can differ from node to node and from load to load.
+    /// The scope without ids, where possible. Without a database, they can differ from node to node
+    /// and from load to load.
     pub fn to_portable(&self, scope: &Scope) -> Scope {
         let ids = self.resolve_ids(scope);
         Scope::from_fn(|part| {
@@ -281,8 +283,8 @@ impl<'a> Index<'a> {
         })
     }
 
-    /// The protocols that reach a plugin with this scope, `None` if any does. Kong looks at the route, else at all
-    /// routes of the service; a service without routes restricts nothing.
+    /// The protocols that reach a plugin with this scope, `None` if any does. Kong looks at the
+    /// route, else at all routes of the service; a service without routes restricts nothing.
     pub fn protocols(&self, ids: &Scope) -> Option<BTreeSet<&'a str>> {
         match (&ids.route, &ids.service) {
             (Some(route), _) => {

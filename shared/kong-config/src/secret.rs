@@ -1,7 +1,8 @@
 //! Secret fields of a plugin's configuration: which they are, and how they are masked.
 //!
-//! A path starts with `config` and has dots between its parts; `*` stands for every element of a list and every key of a
-//! map: `config.targets.*.key`. Everything below a secret path is secret too.
+//! A path starts with `config` and has dots between its parts; `*` stands for every element of a
+//! list and every key of a map: `config.targets.*.key`. Everything below a secret path is secret
+//! too.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use serde_json::{Map, Value};
 use crate::PackedJson;
 use crate::schema::{AliasTarget, Field, Kind, Record, Schema};
 
-/// Stands for a secret value. In a configuration that a user writes it means: keep the value that Kong has.
+/// Stands for a secret value. In a configuration that a user writes it means: keep the value that
+/// Kong has.
 pub const MASK: &str = "****";
 /// A shorter secret is masked in a text only where it is a whole word.
 const SHORT_SECRET_BYTES: usize = 6;
@@ -24,8 +26,8 @@ pub struct Secrets {
 impl Secrets {
     pub const NONE: Self = Self { paths: Vec::new() };
 
-    /// The fields that the schema marks as encrypted or as references to a vault, and those that it names in `secrets`.
-    /// Without a schema, every field can be secret.
+    /// The fields that the schema marks as encrypted or as references to a vault, and those that it
+    /// names in `secrets`. Without a schema, every field can be secret.
     pub fn new(schema: Option<&Schema>) -> Self {
         let Some(schema) = schema else {
             return Self::all();
@@ -104,7 +106,8 @@ impl Secrets {
         self.paths.iter().any(|secret| overlap(secret, path))
     }
 
-    /// Replaces the secrets of `body` in a text, such as a message of Kong's validator that quotes them.
+    /// Replaces the secrets of `body` in a text, such as a message of Kong's validator that quotes
+    /// them.
     pub fn scrub(&self, body: &Value, text: &str) -> String {
         let mut secrets = Vec::new();
         self.collect_secret_values(&[], body, &mut secrets);
@@ -203,7 +206,8 @@ fn overlap(secret: &[String], path: &[String]) -> bool {
         .all(|(secret, part)| secret == "*" || secret == part)
 }
 
-/// Masks `secret` in `text`. A short one counts only as a word of its own, because it may be part of any other.
+/// Masks `secret` in `text`. A short one counts only as a word of its own, because it may be part
+/// of any other.
 fn mask_in_text(text: &str, secret: &str) -> String {
     let mut out = String::new();
     let mut copied_until = 0;

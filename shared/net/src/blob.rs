@@ -1,7 +1,7 @@
 //! Holds the bytes of an artifact while it is received, checked and sent.
 //!
-//! A [`Blob`] is in memory if it is small, and otherwise in a file, so that the memory of a transfer
-//! does not grow with the artifact. A [`Spool`] builds one from the pieces that arrive.
+//! A [`Blob`] is in memory if it is small, and otherwise in a file, so that the memory of a
+//! transfer does not grow with the artifact. A [`Spool`] builds one from the pieces that arrive.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,6 +1,7 @@
 //! Reads the cookies of a request.
 //!
-//! Browsers also send the cookies of every other application on the same host name, and those may hold any bytes.
+//! Browsers also send the cookies of every other application on the same host name, and those may
+//! hold any bytes.
 
 use reqwest::header::{COOKIE, HeaderMap};
 

@@ -34,8 +34,8 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Runs until `serve` ends or a signal cancels its token; the exit code is 0 after a signal, 1 after an error, 64
-    /// for wrong usage. `command` is [`Self::command`], or built from it.
+    /// Runs until `serve` ends or a signal cancels its token; the exit code is 0 after a signal, 1
+    /// after an error, 64 for wrong usage. `command` is [`Self::command`], or built from it.
     pub fn run_main<F>(
         self,
         command: Command,

@@ -1,7 +1,8 @@
 //! Checks the addresses that kctl listens on or connects to.
 //!
-//! An agent runs the code that a control plane sends, so an open port would be a way to run code on every gateway. Connections
-//! without encryption are allowed only on loopback, unless the operator explicitly permits others.
+//! An agent runs the code that a control plane sends, so an open port would be a way to run code on
+//! every gateway. Connections without encryption are allowed only on loopback, unless the operator
+//! explicitly permits others.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -23,7 +24,8 @@ pub fn is_encrypted(url: &str) -> bool {
     url.starts_with(HTTPS)
 }
 
-/// Checks that `address` may be listened on. `allow_remote`: connections are encrypted, or the operator permits plain ones.
+/// Checks that `address` may be listened on. `allow_remote`: connections are encrypted, or the
+/// operator permits plain ones.
 ///
 /// # Errors
 /// `INSECURE_ADDRESS` for other addresses than those on loopback.
@@ -35,7 +37,8 @@ pub fn check_bind(address: SocketAddr, allow_remote: bool) -> Result<(), Fault> 
     }
 }
 
-/// Whether `url` (`https://host:port` or `http://host:port`) may be dialled. Names other than `localhost` count as remote.
+/// Whether `url` (`https://host:port` or `http://host:port`) may be dialled. Names other than
+/// `localhost` count as remote.
 ///
 /// # Errors
 /// `INSECURE_ADDRESS` as above, `ADDRESS_INVALID` when it is no such URL.

@@ -1,4 +1,5 @@
-//! Replaces files atomically and durably: write a temporary file, sync it, rename it, sync the directory.
+//! Replaces files atomically and durably: write a temporary file, sync it, rename it, sync the
+//! directory.
 //!
 //! The agent's module `durable` has its own copy of these steps, because tests interrupt them.
 

@@ -1,4 +1,5 @@
-//! Builds HTTP clients. reqwest is compiled without cryptography of its own, so every client starts here.
+//! Builds HTTP clients. reqwest is compiled without cryptography of its own, so every client starts
+//! here.
 
 use reqwest::{Client, ClientBuilder};
 
@@ -9,7 +10,8 @@ pub fn public_client() -> ClientBuilder {
     Client::builder().no_proxy()
 }
 
-/// A client that uses no proxy and trusts no authority, so it works on a machine without a certificate store.
+/// A client that uses no proxy and trusts no authority, so it works on a machine without a
+/// certificate store.
 pub fn direct_client() -> ClientBuilder {
     public_client().tls_certs_only([])
 }

@@ -1,7 +1,8 @@
 //! Opens and accepts connections.
 //!
-//! All of them go through the trait [`Network`]. The daemons use [`Tcp`]; simulations supply their own
-//! network and run the same code. A [`Dialer`] adds address checks, timeouts, TLS and gRPC channels.
+//! All of them go through the trait [`Network`]. The daemons use [`Tcp`]; simulations supply their
+//! own network and run the same code. A [`Dialer`] adds address checks, timeouts, TLS and gRPC
+//! channels.
 
 use std::error::Error;
 use std::fmt;
@@ -26,12 +27,12 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::endpoint;
 use crate::tls::{Alpn, Keys};
 
-/// Largest message that a member, an agent or a person's client takes: the view of 10,000 nodes with 50 plugins each has
-/// some 100 MiB.
+/// Largest message that a member, an agent or a person's client takes: the view of 10,000 nodes
+/// with 50 plugins each has some 100 MiB.
 pub const MAX_MESSAGE: usize = 256 << 20;
 
-/// With this header, a follower names the leader instead of forwarding the request. Its value is a leader that the caller cannot
-/// reach, or `-`.
+/// With this header, a follower names the leader instead of forwarding the request. Its value is a
+/// leader that the caller cannot reach, or `-`.
 pub const REDIRECT_UNLESS: &str = "kctl-redirect-unless";
 
 /// Bytes in both directions.
@@ -67,8 +68,9 @@ pub trait Listener: Send + 'static {
 #[derive(Clone, Copy, Debug)]
 pub struct Tcp;
 
-/// How many connections may wait to be accepted, limited by the kernel (`net.core.somaxconn`). Thousands of agents
-/// connect at once, and an agent that finds the queue full retries only after a second.
+/// How many connections may wait to be accepted, limited by the kernel (`net.core.somaxconn`).
+/// Thousands of agents connect at once, and an agent that finds the queue full retries only after a
+/// second.
 const BACKLOG: u32 = 65_535;
 
 impl Network for Tcp {
@@ -112,8 +114,8 @@ impl Listener for TcpListener {
     fn accept(&mut self) -> IoFuture<'_, (Io, SocketAddr)> {
         Box::pin(async {
             let (stream, peer) = Self::accept(self).await?;
-            // Peers exchange small messages and wait for each answer, so nothing may be delayed. This fails only if the
-            // connection is closed already.
+            // Peers exchange small messages and wait for each answer, so nothing may be delayed.
+            // This fails only if the connection is closed already.
             let _closed = stream.set_nodelay(true);
             Ok((Box::new(stream) as Io, peer))
         })
@@ -125,8 +127,8 @@ impl Listener for TcpListener {
 pub struct Timeouts {
     /// How long connecting may take, without the TLS handshake.
     pub connect: Duration,
-    /// Keepalive interval. A dead peer is detected within two of them. The handshake may take one: it waits in the member's queue
-    /// when thousands of agents connect.
+    /// Keepalive interval. A dead peer is detected within two of them. The handshake may take one:
+    /// it waits in the member's queue when thousands of agents connect.
     pub keepalive: Duration,
 }
 
@@ -158,7 +160,8 @@ impl Dialer {
     /// Whether `url` may be dialled.
     ///
     /// # Errors
-    /// As [`endpoint::check_dial`]; `CERTIFICATE_INVALID` for an encrypted address if this process has no keys.
+    /// As [`endpoint::check_dial`]; `CERTIFICATE_INVALID` for an encrypted address if this process
+    /// has no keys.
     pub fn check(&self, url: &str) -> Result<(), Fault> {
         endpoint::check_dial(
             url,

@@ -136,7 +136,8 @@ fn parse_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
         .map_err(invalid)
 }
 
-/// The hash of the last certificate in `pem`, as in [`Token::pin`]. In a list of authorities that is the newest one.
+/// The hash of the last certificate in `pem`, as in [`Token::pin`]. In a list of authorities that
+/// is the newest one.
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.

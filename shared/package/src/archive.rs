@@ -14,11 +14,12 @@ const BLOCK: usize = 512;
 /// The set-user-id and set-group-id bits of a Unix mode.
 pub(super) const SET_ID_BITS: u32 = 0o6000;
 
-/// Reads all of an archive into the tree. `unpack_budget` is how many bytes it may still unpack to, and is counted down.
+/// Reads all of an archive into the tree. `unpack_budget` is how many bytes it may still unpack to,
+/// and is counted down.
 ///
 /// # Errors
-/// `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`, `ARCHIVE_TOO_LARGE`, `ARCHIVE_ENCRYPTED`,
-/// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, and those of the tree.
+/// `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`, `ARCHIVE_TOO_LARGE`,
+/// `ARCHIVE_ENCRYPTED`, `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, and those of the tree.
 pub(super) fn read<R: Read + Seek>(
     mut input: R,
     tree: &mut Tree,

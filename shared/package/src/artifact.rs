@@ -1,9 +1,10 @@
 //! The artifact: the canonical tar of a release.
 //!
-//! It is a plain ustar archive: first the plugin's files in the release's order, each as `kong/plugins/NAME/PATH`, then
-//! the extra modules, each by its path in a Lua root, then two empty blocks. Every entry is a regular file of mode 0644
-//! with owner and time zero. There are no directories, no extensions and no compression. The same files give the same
-//! bytes on every machine and in every version. The reader rejects anything else that a tar could contain.
+//! It is a plain ustar archive: first the plugin's files in the release's order, each as
+//! `kong/plugins/NAME/PATH`, then the extra modules, each by its path in a Lua root, then two empty
+//! blocks. Every entry is a regular file of mode 0644 with owner and time zero. There are no
+//! directories, no extensions and no compression. The same files give the same bytes on every
+//! machine and in every version. The reader rejects anything else that a tar could contain.
 
 use std::io::{self, Read, Write};
 
@@ -60,7 +61,8 @@ pub(super) fn header(path: &str, size: u64) -> Option<Header> {
     Some(header)
 }
 
-/// Writes an artifact of files that are in its order: each with its path in a Lua root, its size and its content.
+/// Writes an artifact of files that are in its order: each with its path in a Lua root, its size
+/// and its content.
 pub(super) fn write(
     files: impl Iterator<Item = io::Result<(String, u64, impl Read)>>,
     out: &mut impl Write,
@@ -104,12 +106,12 @@ impl Package {
         )
     }
 
-    /// Reads an artifact and checks everything again, because its source is not trusted. The version is the one in the
-    /// code (see [`Package::version`]).
+    /// Reads an artifact and checks everything again, because its source is not trusted. The
+    /// version is the one in the code (see [`Package::version`]).
     ///
     /// # Errors
-    /// `ARTIFACT_NOT_CANONICAL` for any byte that [`Package::to_artifact`] would not have written; else the codes of
-    /// [`super::load`].
+    /// `ARTIFACT_NOT_CANONICAL` for any byte that [`Package::to_artifact`] would not have written;
+    /// else the codes of [`super::load`].
     pub fn from_artifact(bytes: &[u8]) -> Result<Self, Fault> {
         let mut executables = Vec::new();
         let mut package = Self::outline_with(bytes, &mut |path, content| {
@@ -133,8 +135,8 @@ impl Package {
         Ok(package)
     }
 
-    /// Checks an artifact like [`Self::from_artifact`], but keeps only the entries of its executables. So the memory does not
-    /// grow with their size.
+    /// Checks an artifact like [`Self::from_artifact`], but keeps only the entries of its
+    /// executables. So the memory does not grow with their size.
     ///
     /// # Errors
     /// As [`Self::from_artifact`].
@@ -142,7 +144,8 @@ impl Package {
         Self::outline_with(artifact, &mut |_, _| Ok(()))
     }
 
-    /// As [`Self::outline`], and passes each executable to `sink`. Its bytes are unchecked until this function succeeds.
+    /// As [`Self::outline`], and passes each executable to `sink`. Its bytes are unchecked until
+    /// this function succeeds.
     ///
     /// # Errors
     /// Also those of `sink`.
@@ -206,7 +209,8 @@ pub(super) fn not_canonical(why: &str) -> Fault {
     .hint("pack the plugin again with kctl and upload that")
 }
 
-/// A writer that fails at the first byte that is not `expected`, so that comparing needs no second copy.
+/// A writer that fails at the first byte that is not `expected`, so that comparing needs no second
+/// copy.
 struct ComparingWriter<'a> {
     expected: &'a [u8],
 }
@@ -261,7 +265,8 @@ mod tests {
         }
     }
 
-    /// Stores identify artifacts by their digest and compare them bytewise, so this format must never change.
+    /// Stores identify artifacts by their digest and compare them bytewise, so this format must
+    /// never change.
     #[test]
     fn the_bytes_are_pinned() {
         assert_eq!(

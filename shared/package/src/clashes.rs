@@ -1,6 +1,7 @@
-//! Finds modules that differ between the plugins of a group. Lua loads one module of each name for a whole Kong, so two
-//! plugins may contain a module of the same name only if its contents are equal. The control plane refuses a difference
-//! as `MODULE_CONFLICT`; this check finds it before the upload.
+//! Finds modules that differ between the plugins of a group. Lua loads one module of each name for
+//! a whole Kong, so two plugins may contain a module of the same name only if its contents are
+//! equal. The control plane refuses a difference as `MODULE_CONFLICT`; this check finds it before
+//! the upload.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,7 +20,8 @@ pub struct OtherRelease {
 }
 
 impl OtherRelease {
-    /// This release's modules that `other` has with different content, or that lie in its directory.
+    /// This release's modules that `other` has with different content, or that lie in its
+    /// directory.
     fn conflicting_paths(&self, other: &Self) -> impl Iterator<Item = &String> {
         let other_directory = format!("kong/plugins/{}/", other.plugin);
         self.modules.iter().filter_map(move |(path, digest)| {
@@ -78,7 +80,8 @@ impl fmt::Display for Clash {
     }
 }
 
-/// The modules that differ between `package` and one of `others`, or that one has in the directory of the other.
+/// The modules that differ between `package` and one of `others`, or that one has in the directory
+/// of the other.
 pub fn find_clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
     let release = OtherRelease::from(package);
     let mut clashes = Vec::new();

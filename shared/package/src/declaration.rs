@@ -1,8 +1,8 @@
-//! Reads `kctl.toml` beside a plugin's handler.lua. It declares what the plugin needs that neither Kong nor LuaRocks
-//! knows about.
+//! Reads `kctl.toml` beside a plugin's handler.lua. It declares what the plugin needs that neither
+//! Kong nor LuaRocks knows about.
 //!
-//! It is a file of the release like any other, so the digest covers it, and members and agents read the same. A
-//! rockspec cannot hold it, because LuaRocks rejects unknown fields.
+//! It is a file of the release like any other, so the digest covers it, and members and agents read
+//! the same. A rockspec cannot hold it, because LuaRocks rejects unknown fields.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,8 @@ fn parse_declaration(bytes: &[u8]) -> Result<Vec<NginxSetting>, Fault> {
     Ok(settings)
 }
 
-/// Sorts the settings, removes duplicates, and rejects contradictions, which nginx would not accept.
+/// Sorts the settings, removes duplicates, and rejects contradictions, which nginx would not
+/// accept.
 fn normalize_settings(settings: &mut Vec<NginxSetting>) -> Result<(), Fault> {
     settings.sort_unstable();
     settings.dedup();

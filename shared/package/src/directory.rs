@@ -1,8 +1,8 @@
 //! Reads a directory from disk into a [`Tree`].
 //!
 //! It follows symbolic links that stay inside the directory, and rejects those that leave it. Tests
-//! and vendored trees are read last and leniently. Each file has two paths here: `disk_path` has its
-//! links resolved, and `tree_path` is its name in the tree, as raw bytes.
+//! and vendored trees are read last and leniently. Each file has two paths here: `disk_path` has
+//! its links resolved, and `tree_path` is its name in the tree, as raw bytes.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -27,8 +27,9 @@ struct PendingDir {
     ancestors: Ancestors,
 }
 
-/// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep that prefix, so that users
-/// can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
+/// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep
+/// that prefix, so that users can give `kong/plugins/NAME` as well as a directory around it.
+/// Returns the prefix.
 pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
     let ancestors =
         Ancestors::new(dir).map_err(|e| archive::read_error(&e, &dir.to_string_lossy()))?;
@@ -93,7 +94,8 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
     Ok(String::from_utf8_lossy(&prefix).into_owned())
 }
 
-/// Sorted, because the file system's order must not decide which files are kept when a budget runs out.
+/// Sorted, because the file system's order must not decide which files are kept when a budget runs
+/// out.
 fn sorted_entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Fault> {
     let mut entries = fs::read_dir(dir)
         .and_then(Iterator::collect::<io::Result<Vec<_>>>)
@@ -102,8 +104,9 @@ fn sorted_entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Fault> {
     Ok(entries)
 }
 
-/// Adds the Lua files of tests and vendored trees, as far as the limits allow, because a rockspec may list some. Nothing there is an
-/// error. The deepest of these directories come first: they are more likely part of a library.
+/// Adds the Lua files of tests and vendored trees, as far as the limits allow, because a rockspec
+/// may list some. Nothing there is an error. The deepest of these directories come first: they are
+/// more likely part of a library.
 fn read_ignored_dirs(mut pending: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
     pending.sort_by_key(|(_, tree_path)| tree_path.iter().filter(|byte| **byte == b'/').count());
     for _ in 0..MAX_ENTRIES {

@@ -1,5 +1,5 @@
-//! Extra modules: Lua files outside `kong/plugins/NAME` that are installed with a plugin, including those of the given
-//! dependencies. Their paths are relative to a Lua root, e.g. `resty/foo.lua`.
+//! Extra modules: Lua files outside `kong/plugins/NAME` that are installed with a plugin, including
+//! those of the given dependencies. Their paths are relative to a Lua root, e.g. `resty/foo.lua`.
 
 mod shadow;
 
@@ -26,8 +26,8 @@ impl Package {
     /// Replaces the extra modules of the package.
     ///
     /// # Errors
-    /// As [`Package::new`]; `MODULE_INVALID` for a path that cannot be an extra module, `PLUGIN_BUNDLED`,
-    /// `MULTIPLE_PLUGINS`.
+    /// As [`Package::new`]; `MODULE_INVALID` for a path that cannot be an extra module,
+    /// `PLUGIN_BUNDLED`, `MULTIPLE_PLUGINS`.
     pub fn with_extras(mut self, extras: Files) -> Result<Self, Fault> {
         for (file, _) in &extras {
             check_module_path(&self.plugin, file)?;
@@ -71,13 +71,13 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
     Ok(())
 }
 
-/// Adds to `package` all modules of its given dependencies: rocks, source archives or directories. `lua` runs their
-/// rockspecs.
+/// Adds to `package` all modules of its given dependencies: rocks, source archives or directories.
+/// `lua` runs their rockspecs.
 ///
 /// # Errors
 /// Those of [`super::load`] and [`Package::with_extras`]; `NO_MODULES_FOUND`, `NOT_A_DEPENDENCY`,
-/// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`, `MODULE_CONFLICT` for two modules with one
-/// name and different content, and `MODULE_SHADOWS` unless that is allowed.
+/// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`, `MODULE_CONFLICT` for
+/// two modules with one name and different content, and `MODULE_SHADOWS` unless that is allowed.
 pub fn add_dependencies(
     package: Package,
     dependencies: &[PathBuf],

@@ -137,7 +137,8 @@ pub(super) fn read_artifact(
         expect_zeros(input, artifact::padding(size))?;
     }
 
-    // The loop has read the first of the two empty blocks at the end. Nothing may follow the second.
+    // The loop has read the first of the two empty blocks at the end. Nothing may follow the
+    // second.
     expect_zeros(input, BLOCK)?;
     if fill(input, &mut [0]).map_err(|e| read_error(&e, ""))? > 0 {
         return Err(not_canonical(OTHER_BYTES));
@@ -233,7 +234,8 @@ impl<R: Read> Read for HashingReader<R> {
     }
 }
 
-/// Writes the artifact of the release that is placed in `dir`, without holding a file in memory. It checks nothing.
+/// Writes the artifact of the release that is placed in `dir`, without holding a file in memory. It
+/// checks nothing.
 ///
 /// # Errors
 /// Those of [`hash_tree`], and of `out`.
@@ -254,7 +256,8 @@ pub fn stem(package: &Package) -> String {
     format!("{}-{}", package.plugin, package.version)
 }
 
-/// A gzipped tar with the files of the release in one folder. [`load`] makes the same release of it, and runs nothing.
+/// A gzipped tar with the files of the release in one folder. [`load`] makes the same release of
+/// it, and runs nothing.
 ///
 /// # Errors
 /// None in practice: it writes to memory.

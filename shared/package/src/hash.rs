@@ -26,9 +26,10 @@ const MAX_DEPTH: usize = 128;
 /// for each file, sorted by path (bytewise):  u64 length of the path, path, 32 bytes SHA-256 of the content, u64 size
 /// ```
 ///
-/// All numbers are big-endian. Each length precedes its data, so no two lists share an encoding. The plugin's name is
-/// part of it because the same files under another name are another release: the artifact's paths differ, and Kong
-/// accepts a schema that gives itself another name, so such twins do exist. The version is not part of it.
+/// All numbers are big-endian. Each length precedes its data, so no two lists share an encoding.
+/// The plugin's name is part of it because the same files under another name are another release:
+/// the artifact's paths differ, and Kong accepts a schema that gives itself another name, so such
+/// twins do exist. The version is not part of it.
 pub fn digest_of<'a>(
     plugin: &PluginName,
     files: impl IntoIterator<Item = &'a FileEntry>,
@@ -36,8 +37,9 @@ pub fn digest_of<'a>(
     digest_with(plugin, files, [])
 }
 
-/// Like [`digest_of`], for a release with extra modules. If there are any, the first line is `kctl release 2\n`, and a
-/// second list of the same form follows: the extra modules by their paths relative to a Lua root.
+/// Like [`digest_of`], for a release with extra modules. If there are any, the first line is
+/// `kctl release 2\n`, and a second list of the same form follows: the extra modules by their paths
+/// relative to a Lua root.
 pub fn digest_with<'a>(
     plugin: &PluginName,
     files: impl IntoIterator<Item = &'a FileEntry>,
@@ -73,8 +75,9 @@ fn hash_list(hasher: &mut Sha256, mut files: Vec<&FileEntry>) {
     }
 }
 
-/// Reads a placed release again from disk: `dir` is the plugin's own directory (see [`hash_tree`]), `extras` are the
-/// paths of the extra modules, relative to `root`. Also returns the files of both, with paths as in a release.
+/// Reads a placed release again from disk: `dir` is the plugin's own directory (see [`hash_tree`]),
+/// `extras` are the paths of the extra modules, relative to `root`. Also returns the files of both,
+/// with paths as in a release.
 ///
 /// # Errors
 /// As [`hash_tree`]; a module may itself be a link to a plain file.
@@ -100,14 +103,14 @@ pub fn hash_release(
     Ok((digest_with(plugin, &files, &extras), files, extras))
 }
 
-/// Reads a placed `kong/plugins/NAME` again from disk. `dir` itself may be a link to the tree. Every file counts,
-/// including dotfiles: one more or less changes the digest. Links that stay in the tree count as their targets. Names
-/// that begin with `..` are ignored, because a mounted ConfigMap has its real files there, and so are empty
-/// directories.
+/// Reads a placed `kong/plugins/NAME` again from disk. `dir` itself may be a link to the tree.
+/// Every file counts, including dotfiles: one more or less changes the digest. Links that stay in
+/// the tree count as their targets. Names that begin with `..` are ignored, because a mounted
+/// ConfigMap has its real files there, and so are empty directories.
 ///
 /// # Errors
-/// Errors of the file system; `InvalidData` for a link that leaves the tree, a special file or a name that is not
-/// UTF-8.
+/// Errors of the file system; `InvalidData` for a link that leaves the tree, a special file or a
+/// name that is not UTF-8.
 pub fn hash_tree(dir: &Path, plugin: &PluginName) -> io::Result<(Digest, Vec<FileEntry>)> {
     let mut files = Vec::new();
     walk(&Ancestors::new(dir)?, dir, "", &mut files)?;

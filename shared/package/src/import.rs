@@ -1,7 +1,8 @@
 //! Packs an uploaded archive on a member of the control plane, which runs no Lua.
 //!
-//! A rockspec can decide which files a release has. If one needs Lua, the import fails rather than give another digest than
-//! `kctl` would. Only a built rock is exempt: its files are already in place.
+//! A rockspec can decide which files a release has. If one needs Lua, the import fails rather than
+//! give another digest than `kctl` would. Only a built rock is exempt: its files are already in
+//! place.
 
 use std::cell::OnceCell;
 use std::io::Cursor;
@@ -36,7 +37,8 @@ impl Evaluator for ConstantEvaluator {
     }
 }
 
-/// Packs a rock, zip or tar as [`crate::load`] packs the file `file_name` with these bytes. The name may be empty. Blocks.
+/// Packs a rock, zip or tar as [`crate::load`] packs the file `file_name` with these bytes. The
+/// name may be empty. Blocks.
 ///
 /// # Errors
 /// `ROCKSPEC_UNREAD`, and those of [`crate::load`].

@@ -1,4 +1,5 @@
-//! Which modules a Kong has. A node's own report decides; without one, the tables for its version do.
+//! Which modules a Kong has. A node's own report decides; without one, the tables for its version
+//! do.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,8 +13,8 @@ use serde::{Deserialize, Serialize};
 /// A major and a minor number.
 type MajorMinor = (u16, u16);
 
-/// Lines `NAME FROM-[TO] …`, with the first and the last version of Kong that have the module. The libraries include those of
-/// OpenResty. Their versions before 2.8 are not exact.
+/// Lines `NAME FROM-[TO] …`, with the first and the last version of Kong that have the module. The
+/// libraries include those of OpenResty. Their versions before 2.8 are not exact.
 const TABLES: [&str; 2] = [
     include_str!("known_kong/kong.txt"),
     include_str!("known_kong/libraries.txt"),
@@ -97,7 +98,8 @@ impl KnownKong {
         self.has_module(&format!("kong.plugins.{plugin}.handler"))
     }
 
-    /// Whether `module` came to Kong only after `removed_module` had left it, so that it may be its replacement.
+    /// Whether `module` came to Kong only after `removed_module` had left it, so that it may be its
+    /// replacement.
     pub fn may_replace(module: &str, removed_module: &str) -> bool {
         let first_range = VERSIONS_BY_MODULE
             .get(module)

@@ -32,7 +32,8 @@ use extra_modules::ExtraModule;
 use plugin_files::PluginSources;
 pub(super) use search::{MAX_ROCKSPECS, Search};
 
-/// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
+/// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one
+/// itself.
 pub(super) const ENTRY_POINTS: [&str; 4] = [
     "handler.lua",
     "handler/init.lua",
@@ -72,7 +73,8 @@ pub(super) struct ChosenPlugin {
     /// (path below a Lua root, path in the tree) of `files`.
     pub origins: Listing,
     pub extra_modules: Vec<ExtraModule>,
-    /// Paths in the tree of files that may have been meant to be part of it, including those of `extra_modules`.
+    /// Paths in the tree of files that may have been meant to be part of it, including those of
+    /// `extra_modules`.
     pub nearby_files: Vec<String>,
     /// The plugin's rockspec.
     pub rockspec: Option<Rockspec>,

@@ -9,9 +9,10 @@
 //! below it. *Extra modules* are the other Lua files that are installed with the plugin.
 //!
 //!
-//! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error and never hold more
-//! than [`limits`] allows. This crate runs no Lua. The caller's [`Evaluator`] runs rockspecs, and Kong and the
-//! linter judge the code. Only [`go`] writes to disk and starts a process.
+//! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error
+//! and never hold more than [`limits`] allows. This crate runs no Lua. The caller's [`Evaluator`]
+//! runs rockspecs, and Kong and the linter judge the code. Only [`go`] writes to disk and starts a
+//! process.
 
 mod archive;
 mod artifact;
@@ -75,16 +76,18 @@ pub struct PackagedFile {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Package {
     pub plugin: PluginName,
-    /// For people and for the catalogue; not part of the digest. [`load`] takes it from its options, the code or the
-    /// rock. An artifact carries no version, so a package read from one has the version in the code.
+    /// For people and for the catalogue; not part of the digest. [`load`] takes it from its
+    /// options, the code or the rock. An artifact carries no version, so a package read from one
+    /// has the version in the code.
     pub version: String,
     /// Sorted by path, bytewise.
     pub files: Vec<PackagedFile>,
-    /// Modules outside the plugin's own directory that are installed with it; paths relative to a Lua root, sorted
-    /// likewise.
+    /// Modules outside the plugin's own directory that are installed with it; paths relative to a
+    /// Lua root, sorted likewise.
     pub extras: Vec<PackagedFile>,
-    /// Files beside the plugin that are not part of the release but may have been meant to be (at most 100): Lua
-    /// outside `kong/plugins/NAME`, and files other than Lua around a handler.lua that is in no `kong/plugins`.
+    /// Files beside the plugin that are not part of the release but may have been meant to be (at
+    /// most 100): Lua outside `kong/plugins/NAME`, and files other than Lua around a handler.lua
+    /// that is in no `kong/plugins`.
     pub left_out: Vec<String>,
     /// The rock of a server that it was packed from; not part of the digest or the artifact.
     pub origin: Option<RockOrigin>,
@@ -96,8 +99,8 @@ impl Package {
     /// Checks the files and puts them in order. The version is the code's own, or `0.0.0-<digest>`.
     ///
     /// # Errors
-    /// `NO_PLUGIN_FOUND`, `ARCHIVE_TOO_LARGE`, `PATH_TOO_LONG`, `PATH_ESCAPE`, `PATH_INVALID`, `DUPLICATE_PATH`,
-    /// `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
+    /// `NO_PLUGIN_FOUND`, `ARCHIVE_TOO_LARGE`, `PATH_TOO_LONG`, `PATH_ESCAPE`, `PATH_INVALID`,
+    /// `DUPLICATE_PATH`, `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
     pub fn new(plugin: PluginName, files: Vec<(String, Vec<u8>)>) -> Result<Self, Fault> {
         check::check_plugin_files(&plugin, &files)?;
         Ok(Self::from_checked_files(plugin, sort_and_hash(files)))
@@ -140,7 +143,8 @@ impl Package {
         self
     }
 
-    /// Identity of the release: plugin, files and modules beside it, encoded as `hash.rs` describes.
+    /// Identity of the release: plugin, files and modules beside it, encoded as `hash.rs`
+    /// describes.
     pub fn digest(&self) -> Digest {
         hash::digest_with(
             &self.plugin,

@@ -1,5 +1,6 @@
-//! Follows symbolic links that stay inside a directory, as Lua does. Kubernetes mounts every ConfigMap and Secret this
-//! way: its files are links into `..data`, itself a link to a directory that changes its name.
+//! Follows symbolic links that stay inside a directory, as Lua does. Kubernetes mounts every
+//! ConfigMap and Secret this way: its files are links into `..data`, itself a link to a directory
+//! that changes its name.
 
 use std::fs;
 use std::io;
@@ -40,7 +41,8 @@ impl Ancestors {
         Self(directories)
     }
 
-    /// Finds where a link leads. A link to one of the ancestors would be a loop, so it leads nowhere.
+    /// Finds where a link leads. A link to one of the ancestors would be a loop, so it leads
+    /// nowhere.
     ///
     /// # Errors
     /// The link cannot be read.

@@ -1,7 +1,8 @@
-//! Reads constants from Lua source: which strings a chunk assigns to which names, and which modules it requires.
+//! Reads constants from Lua source: which strings a chunk assigns to which names, and which modules
+//! it requires.
 //!
-//! It runs no code. The scanner recognizes strings and comments, follows `local X = "…"` and `..` between constants,
-//! and otherwise looks at one token after the other.
+//! It runs no code. The scanner recognizes strings and comments, follows `local X = "…"` and `..`
+//! between constants, and otherwise looks at one token after the other.
 
 mod blocks;
 mod data;
@@ -13,9 +14,11 @@ use blocks::{Block, Blocks};
 pub use data::visit_strings;
 pub use tokens::{Span, Token, tokenize};
 
-/// How many bytes are scanned. Constants are at the head of a file, and the limit bounds the work on hostile input.
+/// How many bytes are scanned. Constants are at the head of a file, and the limit bounds the work
+/// on hostile input.
 const MAX_SCAN: usize = 256 * 1024;
-/// How many assignments, calls of `require` and the like are read; a handler or rockspec has far fewer.
+/// How many assignments, calls of `require` and the like are read; a handler or rockspec has far
+/// fewer.
 const MAX_FINDINGS: usize = 2048;
 /// Bytes of a constant: a chunk may double one with each line, and no name or version is this long.
 const MAX_CONSTANT: usize = 256;
@@ -49,7 +52,8 @@ pub struct Require {
     pub deferred: bool,
 }
 
-/// A name, or a member of one, that a chunk reads: `loadstring`, `os.exit`, or the NAME of `ngx.shared.NAME`.
+/// A name, or a member of one, that a chunk reads: `loadstring`, `os.exit`, or the NAME of
+/// `ngx.shared.NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mention {
     pub name: String,
@@ -69,7 +73,8 @@ pub struct Scan {
     pub dicts: Vec<Mention>,
 }
 
-/// Functions that a reviewer of the code may want to know about: members of libraries, and global functions.
+/// Functions that a reviewer of the code may want to know about: members of libraries, and global
+/// functions.
 const WATCHED_FUNCTIONS: &[&str] = &[
     "os.exit",
     "os.execute",
@@ -112,7 +117,8 @@ impl Scan {
         self.requires.iter().filter_map(|r| r.module.as_deref())
     }
 
-    /// The first constant assigned to `key` as a field: in a table constructor, or as a member of something.
+    /// The first constant assigned to `key` as a field: in a table constructor, or as a member of
+    /// something.
     pub fn field(&self, key: &str) -> Option<&str> {
         let fields = self.assignments.iter().filter(|assignment| {
             assignment.key == key && (assignment.member || assignment.depth > 0)

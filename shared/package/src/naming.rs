@@ -15,8 +15,8 @@ use super::rockspec::Rockspec;
 /// Bytes of a version.
 pub const MAX_VERSION: usize = 64;
 
-/// Whether this can be a release's version: 1 to 64 letters, digits, `.`, `_`, `+`, `-`. Kong is stricter about a
-/// handler's VERSION, and reports that itself.
+/// Whether this can be a release's version: 1 to 64 letters, digits, `.`, `_`, `+`, `-`. Kong is
+/// stricter about a handler's VERSION, and reports that itself.
 pub fn is_version(text: &str) -> bool {
     (1..=MAX_VERSION).contains(&text.len())
         && text
@@ -42,7 +42,8 @@ pub(super) fn version_of_rock(stem: &str) -> Option<String> {
     release_version(&stem[rock_name(stem)?.len() + 1..])
 }
 
-/// The version in `VERSION-REVISION`. `None` for a development version, which does not identify the contents.
+/// The version in `VERSION-REVISION`. `None` for a development version, which does not identify the
+/// contents.
 pub(super) fn release_version(version: &str) -> Option<String> {
     let (version, _) = version.rsplit_once('-')?;
     (is_version(version) && !matches!(version, "scm" | "dev" | "cvs")).then(|| version.to_owned())
@@ -87,11 +88,13 @@ fn looks_like_version(text: &str) -> bool {
         || (text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('.'))
 }
 
-/// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `dir_names` has the names of the files' directory, of the
-/// directory around everything, and of the given file or directory; nearest first.
+/// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `dir_names` has the names of the
+/// files' directory, of the directory around everything, and of the given file or directory;
+/// nearest first.
 ///
-/// Takes the first of these that gives a name: the name under which the code requires its own modules; a name like
-/// `kong-plugin-NAME`; the name in the schema (Kong accepts any name there); the directory.
+/// Takes the first of these that gives a name: the name under which the code requires its own
+/// modules; a name like `kong-plugin-NAME`; the name in the schema (Kong accepts any name there);
+/// the directory.
 pub(super) fn guess_name(
     dir_names: &[&str],
     rockspecs: &[&Rockspec],
@@ -132,7 +135,8 @@ pub(super) fn guess_name(
     ))
 }
 
-/// Whether the last directory of a path has a generic name, such as `src`, that says nothing about the plugin.
+/// Whether the last directory of a path has a generic name, such as `src`, that says nothing about
+/// the plugin.
 pub(super) fn is_generic_folder(path: &str) -> bool {
     matches!(
         file_name(path),
@@ -140,7 +144,8 @@ pub(super) fn is_generic_folder(path: &str) -> bool {
     )
 }
 
-/// A name that distinguishes the plugin in a directory from others of the same tree; empty if there is none.
+/// A name that distinguishes the plugin in a directory from others of the same tree; empty if there
+/// is none.
 pub(super) fn folder_name(mut path: &str) -> &str {
     while is_generic_folder(path) {
         path = path.rsplit_once('/').map_or("", |(above, _)| above);
@@ -156,8 +161,8 @@ fn content<'a>(files: &'a [(String, Vec<u8>)], path: &str) -> Option<&'a [u8]> {
         .map(|(_, bytes)| bytes.as_slice())
 }
 
-/// The name under which the files require each other: NAME, if they require `kong.plugins.NAME.x`, `x` is one of them,
-/// and there is only one such NAME.
+/// The name under which the files require each other: NAME, if they require `kong.plugins.NAME.x`,
+/// `x` is one of them, and there is only one such NAME.
 fn name_from_requires(files: &[(String, Vec<u8>)]) -> Option<String> {
     let mut names = BTreeSet::new();
     for (_, bytes) in files.iter().filter(|(path, _)| path.ends_with(".lua")) {

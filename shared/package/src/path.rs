@@ -39,7 +39,8 @@ const EXAMPLE_DIRS: &[&str] = &[
     "third_party",
     "vendor",
 ];
-/// How many directories may stand above `kong/plugins`: `NAME-1.0/share/lua/5.1` is the deepest that makes sense.
+/// How many directories may stand above `kong/plugins`: `NAME-1.0/share/lua/5.1` is the deepest
+/// that makes sense.
 const MAX_ABOVE: usize = 4;
 
 /// The last part of a path.
@@ -107,7 +108,8 @@ pub(super) fn normalize(raw: &[u8]) -> Result<String, Fault> {
     Ok(parts.join("/"))
 }
 
-/// Whether a link at `link` leads out of its archive or directory. Lexical: does not check what the target is.
+/// Whether a link at `link` leads out of its archive or directory. Lexical: does not check what the
+/// target is.
 pub(super) fn leads_out(link: &str, target: &[u8]) -> bool {
     if target.starts_with(b"/") || target.contains(&0) || target.contains(&b'\\') {
         return true;
@@ -166,20 +168,23 @@ pub(super) fn is_hidden(path: &str) -> bool {
     parts(path).any(|p| p.starts_with('.'))
 }
 
-/// Whether it is in a directory that never holds the plugin itself. Names at or below `kong/plugins/NAME` do not count.
+/// Whether it is in a directory that never holds the plugin itself. Names at or below
+/// `kong/plugins/NAME` do not count.
 pub(super) fn is_in_ignored_dir(path: &str) -> bool {
     let outer = split_plugin_path(path).map_or(path, |place| place.base_dir);
     parts(outer).any(|p| IGNORED_DIRS.contains(&p))
 }
 
-/// Whether a module that no rockspec lists is a test or vendored. Only the first directory tells: `api/spec/v3.lua` is neither.
+/// Whether a module that no rockspec lists is a test or vendored. Only the first directory tells:
+/// `api/spec/v3.lua` is neither.
 pub(super) fn is_ignored_module(module: &str) -> bool {
     parts(module)
         .next()
         .is_some_and(|first| IGNORED_DIRS.contains(&first))
 }
 
-/// Whether it is in a directory for examples, copies or the like, which are not meant to be installed.
+/// Whether it is in a directory for examples, copies or the like, which are not meant to be
+/// installed.
 pub(super) fn is_example(path: &str) -> bool {
     parts(path).any(|p| EXAMPLE_DIRS.contains(&p))
 }

@@ -1,7 +1,9 @@
-//! Reads a rock as LuaRocks installs it: the rockspec at its top decides, and rockspecs in the sources are ignored.
+//! Reads a rock as LuaRocks installs it: the rockspec at its top decides, and rockspecs in the
+//! sources are ignored.
 //!
-//! A built rock has its modules below `lua`. A source rock has its sources beside the rockspec, as a directory, an archive or
-//! a single file. A directory or an archive with a rockspec is read like a source rock.
+//! A built rock has its modules below `lua`. A source rock has its sources beside the rockspec, as
+//! a directory, an archive or a single file. A directory or an archive with a rockspec is read like
+//! a source rock.
 
 use std::fs::{self, File};
 use std::io::Cursor;
@@ -30,10 +32,12 @@ pub struct RockContents {
 }
 
 impl RockContents {
-    /// Reads a rock, a source archive or a directory. Without a rockspec, only handlers and schemas count as modules.
+    /// Reads a rock, a source archive or a directory. Without a rockspec, only handlers and schemas
+    /// count as modules.
     ///
     /// # Errors
-    /// Those of reading an archive or a rockspec; `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`.
+    /// Those of reading an archive or a rockspec; `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`,
+    /// `NATIVE_NOT_ALLOWED`.
     pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, Fault> {
         let (tree, rockspec) = open(source, lua)?;
         let listing = match rockspec {
@@ -80,7 +84,8 @@ impl RockContents {
     }
 }
 
-/// The file name and text of the rockspec of a rock, an archive or a directory: the newest of those nearest to the root.
+/// The file name and text of the rockspec of a rock, an archive or a directory: the newest of those
+/// nearest to the root.
 ///
 /// # Errors
 /// Those of reading an archive or a directory.
@@ -98,7 +103,8 @@ pub fn is_built_rock(rock: &Path) -> Result<bool, Fault> {
     read_tree(rock).map(|(tree, _)| tree.is_built_rock())
 }
 
-/// The files of a built rock; or else the sources, and the rockspec with the directory that its paths are relative to.
+/// The files of a built rock; or else the sources, and the rockspec with the directory that its
+/// paths are relative to.
 pub(super) fn open(
     source: &Path,
     lua: &dyn Evaluator,

@@ -1,5 +1,6 @@
-//! Writes a package in two formats that work without kctl: a rock for `luarocks install`, and an archive that only
-//! needs `tar` and `lua_package_path`. The same package always gives the same bytes.
+//! Writes a package in two formats that work without kctl: a rock for `luarocks install`, and an
+//! archive that only needs `tar` and `lua_package_path`. The same package always gives the same
+//! bytes.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Write as _};
@@ -173,8 +174,8 @@ pub fn write_rock(package: &Package) -> io::Result<Vec<u8>> {
     )
 }
 
-/// A source rock (`src`) of a rockspec and its sources. It is not compressed, so that its digest in a lock does not depend on
-/// the version of a compressor.
+/// A source rock (`src`) of a rockspec and its sources. It is not compressed, so that its digest in
+/// a lock does not depend on the version of a compressor.
 ///
 /// # Errors
 /// A path that occurs twice.

@@ -1,10 +1,11 @@
 //! Reads rockspecs: which modules a plugin has, and in which files.
 //!
-//! A rockspec is a Lua program. An [`Evaluator`] runs it as LuaRocks does, and this module reads and checks its
-//! globals. Builds and hooks that it describes are never run.
+//! A rockspec is a Lua program. An [`Evaluator`] runs it as LuaRocks does, and this module reads
+//! and checks its globals. Builds and hooks that it describes are never run.
 //!
-//! The evaluator is a port, so members and agents need no Lua. If a rockspec lists a handler, it decides the plugin's
-//! name and files, as for LuaRocks; copies elsewhere are ignored. The version is the newer one of rockspec and handler.
+//! The evaluator is a port, so members and agents need no Lua. If a rockspec lists a handler, it
+//! decides the plugin's name and files, as for LuaRocks; copies elsewhere are ignored. The version
+//! is the newer one of rockspec and handler.
 
 mod check;
 pub(super) mod constants;
@@ -25,7 +26,8 @@ pub trait Evaluator {
     /// Runs the source; `name` is what Lua calls it in its messages.
     ///
     /// # Errors
-    /// `ROCKSPEC_INVALID` with Lua's message, `ROCKSPEC_ENDLESS` for one that does not end or takes too much memory.
+    /// `ROCKSPEC_INVALID` with Lua's message, `ROCKSPEC_ENDLESS` for one that does not end or takes
+    /// too much memory.
     fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault>;
 }
 
@@ -54,8 +56,8 @@ pub(super) struct Rockspec {
     pub version: String,
     /// (module with `.` between its parts, its Lua file relative to the sources)
     pub modules: Vec<(String, String)>,
-    /// Other files that LuaRocks puts on the Lua path: those of `install.lua` without a module name, or not in Lua. `lua/` stands
-    /// for that directory.
+    /// Other files that LuaRocks puts on the Lua path: those of `install.lua` without a module
+    /// name, or not in Lua. `lua/` stands for that directory.
     pub unnamed_files: Vec<String>,
     /// It lists no modules, so LuaRocks finds them by itself.
     pub autodetects_modules: bool,
@@ -98,7 +100,8 @@ impl RockspecFile {
         self.parsed.as_ref().ok()
     }
 
-    /// Like [`Rockspec::release_version`]; for a rockspec that could not be read, the version in its file name.
+    /// Like [`Rockspec::release_version`]; for a rockspec that could not be read, the version in
+    /// its file name.
     pub fn release_version(&self) -> Option<String> {
         self.parsed.as_ref().map_or_else(
             |_| naming::version_of_rock(&self.stem),
@@ -183,8 +186,8 @@ impl Rockspec {
         })
     }
 
-    /// (path below a Lua root, file relative to the sources) of all modules, as LuaRocks places them: init.lua keeps
-    /// its name.
+    /// (path below a Lua root, file relative to the sources) of all modules, as LuaRocks places
+    /// them: init.lua keeps its name.
     pub fn installed_modules(&self) -> impl Iterator<Item = (String, &str)> {
         self.modules.iter().map(|(module, file)| {
             let path = module.replace('.', "/");
@@ -198,7 +201,8 @@ impl Rockspec {
         })
     }
 
-    /// The path of a listed file in the tree, relative to `base`; `None` if that leads out of the tree.
+    /// The path of a listed file in the tree, relative to `base`; `None` if that leads out of the
+    /// tree.
     pub fn resolve_path(&self, base: &str, file: &str) -> Option<String> {
         if file.starts_with('/') {
             return None;
@@ -218,7 +222,8 @@ impl Rockspec {
         self.modules.is_empty() && self.native.is_none()
     }
 
-    /// The version without its revision. `None` for a development version, which does not identify the contents.
+    /// The version without its revision. `None` for a development version, which does not identify
+    /// the contents.
     pub fn release_version(&self) -> Option<String> {
         naming::release_version(&self.version)
     }

@@ -15,7 +15,8 @@ use super::layout::{ENTRY_POINTS, MAX_ROCKSPECS};
 use super::limits::MAX_FILE_BYTES;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 
-/// How many directories are looked at, from the nearest up: `src/kong/plugins/NAME` is the deepest that is common.
+/// How many directories are looked at, from the nearest up: `src/kong/plugins/NAME` is the deepest
+/// that is common.
 const MAX_ANCESTORS: usize = 5;
 
 /// The directory in which `luarocks make` finds what a rockspec lists.
@@ -55,8 +56,8 @@ fn read(file: &Path, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
     ))
 }
 
-/// The directory that a rockspec's paths are relative to. `luarocks make` uses the one it runs in: the repository's
-/// root, even if rockspecs have a folder.
+/// The directory that a rockspec's paths are relative to. `luarocks make` uses the one it runs in:
+/// the repository's root, even if rockspecs have a folder.
 fn find_source_dir(rockspec_dir: &Path, rockspec: &Rockspec) -> Option<PathBuf> {
     let entry_files = entry_point_files(rockspec);
     if entry_files.is_empty() {
@@ -100,8 +101,8 @@ pub(super) struct ParentRockspec {
     pub version: Option<String>,
 }
 
-/// Finds the nearest rockspec above `dir` that lists `file`, a plugin's handler. `lua_path` is the path under which Kong
-/// looks for the handler.
+/// Finds the nearest rockspec above `dir` that lists `file`, a plugin's handler. `lua_path` is the
+/// path under which Kong looks for the handler.
 pub(super) fn find_parent_rockspec(
     dir: &Path,
     file: &Path,

@@ -1,6 +1,8 @@
-//! Loads a package from a path on disk, in two steps: reading finds the [`Sources`], and packing makes a package of them.
+//! Loads a package from a path on disk, in two steps: reading finds the [`Sources`], and packing
+//! makes a package of them.
 //!
-//! Reading is the slow step. It needs neither the version nor the Kongs, which a command may learn later.
+//! Reading is the slow step. It needs neither the version nor the Kongs, which a command may learn
+//! later.
 
 use std::cmp::Ordering;
 use std::fs::{self, File};
@@ -76,7 +78,8 @@ pub struct LoadedPackage {
     pub package: Package,
     /// (path below a Lua root, path within the directory or archive)
     pub origins: Vec<(String, String)>,
-    /// Dependencies in the plugin's rockspec, as LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
+    /// Dependencies in the plugin's rockspec, as LuaRocks writes them, e.g.
+    /// `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
     /// Harmless mistakes in the rockspec: (rule, sentence).
     pub warnings: Vec<(Code, String)>,
@@ -110,21 +113,24 @@ pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<P
     Ok(read(path, options, lua)?.pack(options)?.package)
 }
 
-/// Reads a directory, a rock, a zip or a tar, compressed or not. The content decides which it is, not the name. A path
-/// to a rockspec stands for the plugin that it lists.
+/// Reads a directory, a rock, a zip or a tar, compressed or not. The content decides which it is,
+/// not the name. A path to a rockspec stands for the plugin that it lists.
 ///
-/// Where a rockspec lists a plugin's handler, it decides the plugin's name and files. Modules beside the plugin are included if its
-/// rock or rockspec has them or its code requires them. Files that a release cannot hold are left out.
+/// Where a rockspec lists a plugin's handler, it decides the plugin's name and files. Modules
+/// beside the plugin are included if its rock or rockspec has them or its code requires them. Files
+/// that a release cannot hold are left out.
 ///
 /// Writes nothing, blocks, and needs less than 64 MiB for any input. `lua` runs the rockspecs.
 ///
 /// # Errors
-/// About the source: `SOURCE_UNREADABLE`, `FILE_CHANGED`, `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`,
-/// `ARCHIVE_TOO_LARGE`, `ARCHIVE_NESTED`, `ARCHIVE_ENCRYPTED`, `TOO_MANY_ENTRIES`. About what is in it: `PATH_ESCAPE`,
-/// `PATH_TOO_LONG`, `PATH_INVALID`, `NAME_NOT_UTF8`, `DUPLICATE_PATH`, `CASE_COLLISION`, `LINK_NOT_ALLOWED`,
-/// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, `NATIVE_NOT_ALLOWED`. About the plugin: `NO_PLUGIN_FOUND`, `PLUGIN_TWICE`,
-/// `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`, `NAME_RESERVED`, `PLUGIN_BUNDLED`. About its rockspec: `ROCKSPEC_INVALID`,
-/// `ROCKSPEC_ENDLESS`, `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`.
+/// About the source: `SOURCE_UNREADABLE`, `FILE_CHANGED`, `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`,
+/// `ARCHIVE_CORRUPT`, `ARCHIVE_TOO_LARGE`, `ARCHIVE_NESTED`, `ARCHIVE_ENCRYPTED`,
+/// `TOO_MANY_ENTRIES`. About what is in it: `PATH_ESCAPE`, `PATH_TOO_LONG`, `PATH_INVALID`,
+/// `NAME_NOT_UTF8`, `DUPLICATE_PATH`, `CASE_COLLISION`, `LINK_NOT_ALLOWED`,
+/// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, `NATIVE_NOT_ALLOWED`. About the plugin:
+/// `NO_PLUGIN_FOUND`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`,
+/// `NAME_RESERVED`, `PLUGIN_BUNDLED`. About its rockspec: `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`,
+/// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`.
 pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Sources, Fault> {
     let path_text = path.to_string_lossy();
     let metadata = fs::metadata(path).map_err(|e| archive::read_error(&e, &path_text))?;
@@ -211,7 +217,8 @@ pub(super) fn check_size(archive: u64) -> Result<(), Fault> {
     Err(packing_error(Code::ARCHIVE_TOO_LARGE, message))
 }
 
-/// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to `unpack_budget` bytes.
+/// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to
+/// `unpack_budget` bytes.
 pub(super) fn find_in_archive(
     tree: Tree,
     mut unpack_budget: u64,
@@ -251,7 +258,8 @@ pub(super) fn find_in_archive(
     })
 }
 
-/// Reads a rock of a server. Only the rockspec at its top counts; the sources often have those of other versions too.
+/// Reads a rock of a server. Only the rockspec at its top counts; the sources often have those of
+/// other versions too.
 ///
 /// # Errors
 /// Those of [`read`].
@@ -349,8 +357,9 @@ impl Sources {
         }
     }
 
-    /// Makes the package, without the modules that all Kongs of the options have. The version is that of the options, else that of
-    /// a rockspec that was given as the path, else the newer one of handler and rockspec. Without any it is `0.0.0-<digest>`.
+    /// Makes the package, without the modules that all Kongs of the options have. The version is
+    /// that of the options, else that of a rockspec that was given as the path, else the newer one
+    /// of handler and rockspec. Without any it is `0.0.0-<digest>`.
     ///
     /// # Errors
     /// `MULTIPLE_PLUGINS`, `ARCHIVE_NESTED`, `DECLARATION_INVALID`, and those of [`Package::new`].

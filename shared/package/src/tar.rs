@@ -1,7 +1,7 @@
 //! A strict tar reader.
 //!
-//! Reads ustar, GNU and pax headers itself, block by block. Common readers load extended headers of any size into
-//! memory, and silently resolve contradictions that must be an error here.
+//! Reads ustar, GNU and pax headers itself, block by block. Common readers load extended headers of
+//! any size into memory, and silently resolve contradictions that must be an error here.
 
 use std::io::Read;
 
@@ -202,7 +202,8 @@ fn read_entry(
     }
 }
 
-/// The name of a header without extension. Bytes behind a NUL would be seen by some readers and not by others.
+/// The name of a header without extension. Bytes behind a NUL would be seen by some readers and not
+/// by others.
 fn read_name(header: &Header) -> Result<Vec<u8>, Fault> {
     let field = &header.as_old().name;
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
@@ -301,7 +302,8 @@ fn apply_pax_header(bytes: &[u8], extension: &mut Extension) -> Result<(), Fault
     Ok(())
 }
 
-/// A header for all files that follow: `git archive` leaves its commit there. It may not rename or resize them.
+/// A header for all files that follow: `git archive` leaves its commit there. It may not rename or
+/// resize them.
 fn check_global_header(bytes: &[u8]) -> Result<(), Fault> {
     for (key, _) in parse_pax_records(bytes)? {
         reject_sparse(key)?;

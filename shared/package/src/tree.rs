@@ -1,8 +1,10 @@
-//! The contents of a directory or archive: the names of all entries, and the content of files that may be the plugin's.
+//! The contents of a directory or archive: the names of all entries, and the content of files that
+//! may be the plugin's.
 //!
-//! Readers report each entry once, in their own order. The tree rejects what no honest archive has (two entries with
-//! one name, files below a file or a link) and limits how much it keeps. Content beyond the budget is read, counted and
-//! dropped, which is an error only if the file turns out to be the plugin's.
+//! Readers report each entry once, in their own order. The tree rejects what no honest archive has
+//! (two entries with one name, files below a file or a link) and limits how much it keeps. Content
+//! beyond the budget is read, counted and dropped, which is an error only if the file turns out to
+//! be the plugin's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -35,7 +37,8 @@ pub(super) enum Body {
 #[derive(Debug)]
 pub(super) struct Tree {
     pub nodes: BTreeMap<String, Node>,
-    /// Directories that are links to others, whose files may also be in the tree under their real names.
+    /// Directories that are links to others, whose files may also be in the tree under their real
+    /// names.
     pub linked_dirs: BTreeSet<String>,
     entry_count: usize,
     /// The bytes that may still be kept, indexed by [`Category`].
@@ -129,7 +132,8 @@ impl Tree {
         self.nodes.contains_key("rock_manifest")
     }
 
-    /// Whether to read the content of a file in a directory. In an archive, everything is read to verify it.
+    /// Whether to read the content of a file in a directory. In an archive, everything is read to
+    /// verify it.
     pub fn should_read(path: &str) -> bool {
         Category::of(path).is_some_and(|category| category != Category::InnerArchive)
     }
@@ -142,7 +146,8 @@ impl Tree {
         self.insert(path, Node::Directory)
     }
 
-    /// Adds a symbolic link. A link that leads out is always rejected, any other only if the plugin needs it.
+    /// Adds a symbolic link. A link that leads out is always rejected, any other only if the plugin
+    /// needs it.
     pub fn add_link(&mut self, raw_path: &[u8], target: &[u8]) -> Result<(), Fault> {
         let path = self.count_and_normalize(raw_path)?;
         if path::leads_out(&path, target) {

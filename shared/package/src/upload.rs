@@ -7,8 +7,8 @@ use kctl_shared::proto::v1::{UploadHeader, UploadMessage};
 
 use crate::Package;
 
-/// The messages for a package whose artifact is `bytes`: the header, then the bytes in pieces. `signature`: see
-/// [`kctl_shared::signature`]; empty for an unsigned plugin.
+/// The messages for a package whose artifact is `bytes`: the header, then the bytes in pieces.
+/// `signature`: see [`kctl_shared::signature`]; empty for an unsigned plugin.
 pub fn messages(
     package: &Package,
     bytes: &Bytes,

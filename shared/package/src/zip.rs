@@ -1,7 +1,8 @@
 //! A strict zip reader.
 //!
-//! The list of entries at the end counts, and every local header must match it. Entries are counted and summed before
-//! the first one is unpacked, and must not overlap. All of them are unpacked, to find wrong checksums everywhere.
+//! The list of entries at the end counts, and every local header must match it. Entries are counted
+//! and summed before the first one is unpacked, and must not overlap. All of them are unpacked, to
+//! find wrong checksums everywhere.
 //!
 //! ```text
 //! local header, data | local header, data | … | list of entries (central directory) | end record
@@ -316,8 +317,8 @@ fn unpack<R: io::BufRead>(
     Ok(())
 }
 
-/// Adds one entry to the tree, and returns its length and checksum. More data than the list declares
-/// is an error before it is kept.
+/// Adds one entry to the tree, and returns its length and checksum. More data than the list
+/// declares is an error before it is kept.
 fn read_content(input: &mut dyn Read, entry: &Entry, tree: &mut Tree) -> Result<(u64, u32), Fault> {
     let mut reader = CrcReader {
         inner: input,

@@ -1,7 +1,8 @@
-//! Tests the packer from outside: it accepts every layout of a good plugin, and rejects each malicious archive with the
-//! documented code. The archives are written byte by byte.
+//! Tests the packer from outside: it accepts every layout of a good plugin, and rejects each
+//! malicious archive with the documented code. The archives are written byte by byte.
 
-// The helpers in `fixtures` are test code too, but clippy recognizes only functions marked as tests.
+// The helpers in `fixtures` are test code too, but clippy recognizes only functions marked as
+// tests.
 #![allow(clippy::unwrap_used)]
 
 #[path = "package_load/extra_modules.rs"]

@@ -70,7 +70,8 @@ fn add_manifests(files: &mut Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the lock and the rocks of a bundle. `None` for any other file, such as the archive of a plugin.
+/// Reads the lock and the rocks of a bundle. `None` for any other file, such as the archive of a
+/// plugin.
 ///
 /// # Errors
 /// The bundle is damaged.

@@ -1,4 +1,5 @@
-//! The formats and rules of LuaRocks: versions, manifests, and the choice of one version for each rock.
+//! The formats and rules of LuaRocks: versions, manifests, and the choice of one version for each
+//! rock.
 //!
 //! The crate is pure. `kctl-source` talks to the servers.
 

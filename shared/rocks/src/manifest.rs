@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 use crate::{RockVersion, is_name};
 
-/// The names of a server's manifest, in the order in which to try them. LuaRocks does not update the one in JSON, so those that
-/// it writes come first. The last one also lists rocks that exclude Lua 5.1.
+/// The names of a server's manifest, in the order in which to try them. LuaRocks does not update
+/// the one in JSON, so those that it writes come first. The last one also lists rocks that exclude
+/// Lua 5.1.
 pub const MANIFESTS: [&str; 4] = [
     "manifest-5.1.zip",
     "manifest-5.1",
@@ -159,8 +160,8 @@ impl Manifest {
         self.0.keys().map(String::as_str)
     }
 
-    /// The files of a rock: the newest version first, and of each version the most convenient file first. Files for other
-    /// systems than Linux are left out.
+    /// The files of a rock: the newest version first, and of each version the most convenient file
+    /// first. Files for other systems than Linux are left out.
     pub fn files(&self, name: &str) -> Vec<RockFile> {
         let mut files = Vec::new();
         for (version, archs) in self.0.get(name).into_iter().flatten() {

@@ -6,8 +6,8 @@ use kctl_shared::version::{kong_major_minor, kong_numbers};
 
 use crate::{Requirement, RockVersion, split_name};
 
-/// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. `-` ends it, and `?` is a version that varies with
-/// the day of Kong's build.
+/// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. `-` ends it, and `?` is a
+/// version that varies with the day of Kong's build.
 const KONG_TABLE: &str = include_str!("provided/kong.txt");
 /// The same for OpenResty and LuaJIT, whose libraries are in no tree of LuaRocks.
 const OPENRESTY_TABLE: &str = include_str!("provided/openresty.txt");
@@ -61,7 +61,8 @@ impl KongRocks {
 
     fn rocks(&self) -> BTreeMap<String, Option<RockVersion>> {
         let kong = self.major_minor().max(OLDEST_KNOWN);
-        // A tree may lack the indirect dependencies in its manifest, so the table of a known version counts too.
+        // A tree may lack the indirect dependencies in its manifest, so the table of a known
+        // version counts too.
         let mut rocks = BTreeMap::new();
         if self.reported.is_empty() || self.is_known() {
             rocks.extend(look_up_rocks(KONG_TABLE, kong));

@@ -8,7 +8,8 @@ use crate::RockVersion;
 pub struct Requirement {
     /// In lower case, without a `user/` before it.
     pub name: String,
-    /// The user of `user/name`, in lower case. Without one, any user's rock of the name satisfies the requirement.
+    /// The user of `user/name`, in lower case. Without one, any user's rock of the name satisfies
+    /// the requirement.
     pub namespace: Option<String>,
     constraints: Vec<(Operator, RockVersion)>,
 }
@@ -152,7 +153,8 @@ impl Requirement {
             })
     }
 
-    /// Whether kctl may choose this version: it matches, and is no development version unless the constraints name one.
+    /// Whether kctl may choose this version: it matches, and is no development version unless the
+    /// constraints name one.
     pub fn can_select(&self, version: &RockVersion) -> bool {
         let asks_for_development = self
             .constraints

@@ -1,9 +1,11 @@
 //! Chooses one version of each rock, because a Kong loads one module of each name.
 //!
-//! LuaRocks never goes back on a choice, and installs two versions if two rocks disagree. Here PubGrub searches all choices.
-//! [`solve`] does no input or output: it returns what it needs to know next, and the caller fetches that and calls it again.
+//! LuaRocks never goes back on a choice, and installs two versions if two rocks disagree. Here
+//! PubGrub searches all choices. [`solve`] does no input or output: it returns what it needs to
+//! know next, and the caller fetches that and calls it again.
 //!
-//! `NAME` and `USER/NAME` have the same modules, so they are one package, with the versions of both.
+//! `NAME` and `USER/NAME` have the same modules, so they are one package, with the versions of
+//! both.
 //!
 //! PubGrub needs ordered versions and ranges, but the constraints of LuaRocks form no intervals.
 //! So PubGrub sees a version as its *rank*: its index among the candidates of its name, the
@@ -32,7 +34,8 @@ pub struct Root {
     pub requirements: Vec<Requirement>,
 }
 
-/// What the caller has learnt so far. Rocks have the names by which requirements ask for them: `NAME` or `USER/NAME`.
+/// What the caller has learnt so far. Rocks have the names by which requirements ask for them:
+/// `NAME` or `USER/NAME`.
 #[derive(Clone, Debug, Default)]
 pub struct Knowledge {
     pub provided: Provided,
@@ -70,14 +73,16 @@ pub enum Step {
 pub struct Solution {
     /// By the names of [`Knowledge`].
     pub versions: BTreeMap<String, RockVersion>,
-    /// For each root: all rocks that it needs, provided ones too, without namespace, each with the chain that leads to it.
+    /// For each root: all rocks that it needs, provided ones too, without namespace, each with the
+    /// chain that leads to it.
     pub needed: Vec<BTreeMap<String, String>>,
 }
 
 /// Returns a solution, or the rock that the caller must fetch before it calls again.
 ///
 /// # Errors
-/// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if one of them has no version.
+/// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if
+/// one of them has no version.
 pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, NoSolution> {
     let problem = Problem::new(roots, known);
     match pubgrub::resolve(&problem, ROOT_PACKAGE.to_owned(), 0_usize) {
@@ -172,8 +177,8 @@ impl<'a> Problem<'a> {
         self.roots.iter().flat_map(|root| &root.requirements)
     }
 
-    /// For each rock that `root` needs, a chain such as `plugin → a 1.0 → b 2.0`. The walk is breadth
-    /// first, so each chain is a shortest one.
+    /// For each rock that `root` needs, a chain such as `plugin → a 1.0 → b 2.0`. The walk is
+    /// breadth first, so each chain is a shortest one.
     fn dependency_chains(
         &self,
         root: &Root,

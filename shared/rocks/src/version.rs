@@ -1,4 +1,5 @@
-//! Versions of rocks, with the order that LuaRocks gives them. Releases of plugins have another: [`kctl_shared::version`].
+//! Versions of rocks, with the order that LuaRocks gives them. Releases of plugins have another:
+//! [`kctl_shared::version`].
 //!
 //! Like LuaRocks, this turns each part of a version into a float, and compares the floats. Words
 //! get weights: `1.0rc2` has a negative third part, so it comes before `1.0`.
@@ -17,8 +18,8 @@ const MAX_LEN: usize = 64;
 
 /// A version such as `1.2.0`, with or without a revision (`1.2.0-1`).
 ///
-/// `Ord` and `Eq` are total: where LuaRocks neither orders two versions nor calls them equal (`1.2` and `1.2.0`), the text
-/// decides. Constraints use [`Self::compare`] and [`Self::equals`].
+/// `Ord` and `Eq` are total: where LuaRocks neither orders two versions nor calls them equal (`1.2`
+/// and `1.2.0`), the text decides. Constraints use [`Self::compare`] and [`Self::equals`].
 #[derive(Clone, Debug)]
 pub struct RockVersion {
     text: String,
@@ -55,8 +56,8 @@ impl RockVersion {
         self.revision
     }
 
-    /// The version of the release that is packed from this rock. It has the revision from the second one on, because that
-    /// may have other files.
+    /// The version of the release that is packed from this rock. It has the revision from the
+    /// second one on, because that may have other files.
     pub fn release(&self) -> &str {
         match (self.revision, self.text.rsplit_once('-')) {
             (Some(0 | 1), Some((main, _))) => main,
@@ -75,7 +76,8 @@ impl RockVersion {
         self.parts.iter().any(|part| *part < 0.0)
     }
 
-    /// LuaRocks' `<` and `>`: a missing part is 0, and revisions count only if both versions have one.
+    /// LuaRocks' `<` and `>`: a missing part is 0, and revisions count only if both versions have
+    /// one.
     pub fn compare(&self, other: &Self) -> Ordering {
         let by_revision = self
             .revision

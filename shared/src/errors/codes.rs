@@ -1,7 +1,7 @@
 //! All stable codes with their class, meaning, cause and remedy, as `kctl explain` shows them.
 //!
-//! Each family has a text file under `codes/`, with one line for each code. The build script turns every line into a
-//! variant of [`Code`] and an [`Entry`].
+//! Each family has a text file under `codes/`, with one line for each code. The build script turns
+//! every line into a variant of [`Code`] and an [`Entry`].
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -14,8 +14,8 @@ include!(concat!(env!("OUT_DIR"), "/codes.rs"));
 const MIN_SIMILARITY: f64 = 0.86;
 const MAX_SUGGESTIONS: usize = 5;
 
-/// The kind of an error. It decides the gRPC status, the HTTP status and kctl's exit code, so a released code
-/// only ever moves to a class with the same exit code.
+/// The kind of an error. It decides the gRPC status, the HTTP status and kctl's exit code, so a
+/// released code only ever moves to a class with the same exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// Bad input, and all that fits no other class, such as findings and reasons to wait.
@@ -25,7 +25,8 @@ pub enum Class {
     Conflict,
     /// Another member may answer, or this one later.
     Unavailable,
-    /// The request is valid, but something that it needs does not answer now, such as an agent or Kong. kctl does not retry.
+    /// The request is valid, but something that it needs does not answer now, such as an agent or
+    /// Kong. kctl does not retry.
     Temporary,
     /// Credentials are missing or invalid.
     Unauthenticated,
@@ -33,7 +34,8 @@ pub enum Class {
     Denied,
     /// A limit is reached.
     Exhausted,
-    /// A fault on the side of the cluster that the caller cannot correct, and that waiting does not cure.
+    /// A fault on the side of the cluster that the caller cannot correct, and that waiting does not
+    /// cure.
     Internal,
 }
 
@@ -43,7 +45,8 @@ pub enum Topic {
     Certificate,
     /// The existing kong.conf, as opposed to an edit of it.
     ConfFile,
-    /// Configurations. On a node, such a problem breaks nothing, and the remedy of its code applies.
+    /// Configurations. On a node, such a problem breaks nothing, and the remedy of its code
+    /// applies.
     Configs,
     Rockspec,
     Token,

@@ -1,7 +1,7 @@
 //! Errors that cross a boundary: a stable code, one sentence, and the next command to try.
 //!
-//! On the wire a [`Fault`] is a gRPC status with metadata; [`Fault::to_status`] and [`Fault::from_status`] are the only
-//! places that know the keys.
+//! On the wire a [`Fault`] is a gRPC status with metadata; [`Fault::to_status`] and
+//! [`Fault::from_status`] are the only places that know the keys.
 
 use serde::{Deserialize, Serialize};
 use tonic::metadata::MetadataValue;
@@ -44,8 +44,8 @@ impl Fault {
         self
     }
 
-    /// Converts the error to a gRPC status. `leader` is the URL of the leader's gRPC endpoint, when this member cannot
-    /// answer itself.
+    /// Converts the error to a gRPC status. `leader` is the URL of the leader's gRPC endpoint, when
+    /// this member cannot answer itself.
     pub fn to_status(&self, leader: Option<&str>) -> Status {
         let mut status = Status::new(
             self.code.class().into(),
@@ -57,7 +57,8 @@ impl Fault {
             (HINT_KEY, &hint),
             (LEADER_KEY, leader.unwrap_or("")),
         ] {
-            // Metadata must be visible ASCII. Other values are dropped rather than turned into another error.
+            // Metadata must be visible ASCII. Other values are dropped rather than turned into
+            // another error.
             if !value.is_empty()
                 && let Ok(value) = MetadataValue::try_from(value)
             {

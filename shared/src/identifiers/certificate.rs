@@ -1,4 +1,5 @@
-//! What a certificate says: whom it identifies, and until when. `kctl-net` reads and issues certificates.
+//! What a certificate says: whom it identifies, and until when. `kctl-net` reads and issues
+//! certificates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,8 +25,8 @@ pub enum Subject {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     pub subject: Subject,
-    /// Hash of the nonce of the agent that the certificate was issued to. It tells two machines with one node id apart. Members and
-    /// certificates from an operator have none.
+    /// Hash of the nonce of the agent that the certificate was issued to. It tells two machines
+    /// with one node id apart. Members and certificates from an operator have none.
     pub installation: Option<Digest>,
 }
 
@@ -134,7 +135,8 @@ pub struct CertificateReport {
 }
 
 impl CertificateReport {
-    /// The report in the fields of a message; `None` if the sender has no certificate or is of an older version.
+    /// The report in the fields of a message; `None` if the sender has no certificate or is of an
+    /// older version.
     pub fn from_fields(from_ms: u64, until_ms: u64, failure: Option<String>) -> Option<Self> {
         let validity = Validity {
             from: Timestamp(from_ms),

@@ -10,8 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::codes::Code;
 use crate::fault::Fault;
 
-/// Plugins that come with open-source Kong, each with the first version that has it. This is for work without a node: an agent
-/// asks its own Kong.
+/// Plugins that come with open-source Kong, each with the first version that has it. This is for
+/// work without a node: an agent asks its own Kong.
 pub const BUNDLED: &[(&str, (u16, u16))] = &[
     ("acl", (0, 0)),
     ("acme", (2, 0)),
@@ -60,7 +60,8 @@ pub const BUNDLED: &[(&str, (u16, u16))] = &[
     ("zipkin", (0, 14)),
 ];
 
-/// Names of plugins that come with this version are always reserved. Older versions are hardly in use any more.
+/// Names of plugins that come with this version are always reserved. Older versions are hardly in
+/// use any more.
 const OLDEST_COMMON_KONG: (u16, u16) = (2, 8);
 
 const MAX_PLUGIN_NAME_LEN: usize = 64;
@@ -163,7 +164,8 @@ macro_rules! name_type {
 }
 
 name_type! {
-    /// `kong.plugins.<name>`: `[A-Za-z0-9][A-Za-z0-9_-]{0,63}`, neither reserved nor a bundled plugin's.
+    /// `kong.plugins.<name>`: `[A-Za-z0-9][A-Za-z0-9_-]{0,63}`, neither reserved nor a bundled
+    /// plugin's.
     PluginName
 }
 name_type! {
@@ -177,9 +179,9 @@ name_type! {
 
 impl PluginName {
     /// # Errors
-    /// `NAME_INVALID`; `NAME_RESERVED` for `bundled` and `off`, which mean something else in Kong's `plugins`;
-    /// `PLUGIN_BUNDLED` for a plugin that comes with every Kong since 2.8. Names of plugins that came later can be used
-    /// on older nodes.
+    /// `NAME_INVALID`; `NAME_RESERVED` for `bundled` and `off`, which mean something else in Kong's
+    /// `plugins`; `PLUGIN_BUNDLED` for a plugin that comes with every Kong since 2.8. Names of
+    /// plugins that came later can be used on older nodes.
     pub fn parse(text: &str) -> Result<Self, Fault> {
         check_syntax(text, "plugin name", MAX_PLUGIN_NAME_LEN, b"")?;
         if matches!(text, "bundled" | "off") {

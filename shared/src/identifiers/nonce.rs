@@ -1,8 +1,9 @@
 //! The nonce of an ephemeral node: `ephemeral/GROUP/RANDOM`. A nonce is the random value in an
 //! agent's state directory that distinguishes two machines with the same node id.
 //!
-//! A certificate is valid for one nonce, and a join token certifies only nonces of its own group. So the cluster can keep an
-//! ephemeral node in its group without storing anything about the nodes that have gone.
+//! A certificate is valid for one nonce, and a join token certifies only nonces of its own group.
+//! So the cluster can keep an ephemeral node in its group without storing anything about the nodes
+//! that have gone.
 
 use std::fmt::Display;
 

@@ -5,8 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The id of the request that started the operation, or one derived from that of its batch. Admission accepts only UUIDs;
-/// any text can be looked up. Empty for work that belongs to no operation.
+/// The id of the request that started the operation, or one derived from that of its batch.
+/// Admission accepts only UUIDs; any text can be looked up. Empty for work that belongs to no
+/// operation.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct OperationId(String);

@@ -54,7 +54,8 @@ pub fn check_format(text: &str) -> Result<(), Fault> {
     parse_signature(text).map(drop)
 }
 
-/// Checks, without any key, that a signature is meant for this release, if its comment says what it is for.
+/// Checks, without any key, that a signature is meant for this release, if its comment says what it
+/// is for.
 ///
 /// # Errors
 /// `SIGNATURE_INVALID`.

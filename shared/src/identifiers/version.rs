@@ -18,10 +18,11 @@ pub fn kong_major_minor(version: &str) -> Option<(u16, u16)> {
     Some((numbers.next()??, numbers.next()??))
 }
 
-/// `None` when the two cannot be compared: one of them has no numbers where SemVer needs them, or was generated for a
-/// plugin without a version (`0.0.0-ab12cd34`).
+/// `None` when the two cannot be compared: one of them has no numbers where SemVer needs them, or
+/// was generated for a plugin without a version (`0.0.0-ab12cd34`).
 ///
-/// `1.2.0` and `1.2.0-1` differ by the revision only; `1.2.0-rc.1` and `1.2.0-rc.1-2` are before both.
+/// `1.2.0` and `1.2.0-1` differ by the revision only; `1.2.0-rc.1` and `1.2.0-rc.1-2` are before
+/// both.
 pub fn compare(a: &str, b: &str) -> Option<Ordering> {
     let a = ParsedVersion::parse(a)?;
     let b = ParsedVersion::parse(b)?;
@@ -88,7 +89,8 @@ impl<'a> ParsedVersion<'a> {
     }
 }
 
-/// Compares pre-release parts like SemVer: identifier by identifier, numbers before words, fewer before more.
+/// Compares pre-release parts like SemVer: identifier by identifier, numbers before words, fewer
+/// before more.
 fn compare_prereleases(a: Option<&str>, b: Option<&str>) -> Ordering {
     match (a, b) {
         (Some(a), Some(b)) => a

@@ -1,4 +1,5 @@
-//! Lists the problems of a cluster, worst first. `kctl status`, `kctl doctor` and the dashboard all show this list.
+//! Lists the problems of a cluster, worst first. `kctl status`, `kctl doctor` and the dashboard all
+//! show this list.
 //!
 //! [`found`] collects one item for each problem of each node. [`list`] then hides consequences of
 //! other problems, and merges the nodes that share a problem into one entry. The plugins that kctl

@@ -81,7 +81,8 @@ pub fn format_latency(ms: u64) -> String {
     }
 }
 
-/// The first line about an install or upgrade that has rolled back: what runs now, and what clients got meanwhile.
+/// The first line about an install or upgrade that has rolled back: what runs now, and what clients
+/// got meanwhile.
 pub fn describe_rollback(operation: &OperationView) -> Option<String> {
     let is_unsuccessful = matches!(
         Phase::parse(&operation.phase),
@@ -107,7 +108,8 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
     ))
 }
 
-/// Whether the operation's `checked` describes the harm until its rollback, and not an earlier wave.
+/// Whether the operation's `checked` describes the harm until its rollback, and not an earlier
+/// wave.
 fn is_checked_from_rollback(operation: &OperationView) -> bool {
     if operation.checked.is_empty() {
         return false;

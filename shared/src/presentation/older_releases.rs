@@ -1,4 +1,5 @@
-//! Reads facts from the sentences of agents and members before 0.4.0, which have no fields for them.
+//! Reads facts from the sentences of agents and members before 0.4.0, which have no fields for
+//! them.
 //!
 //! These sentences are released, so nothing here follows a later change of wording. Present agents
 //! also send no facts with a failure that quotes Kong, or that they read back from their ledger.

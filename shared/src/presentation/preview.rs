@@ -88,7 +88,8 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
     }
 }
 
-/// Every node without a database has its own copy of the same configuration. This keeps one of them.
+/// Every node without a database has its own copy of the same configuration. This keeps one of
+/// them.
 fn deduplicate(full_preview: &RemovePreview) -> RemovePreview {
     let mut preview = full_preview.clone();
     let mut seen = BTreeSet::new();
@@ -103,7 +104,8 @@ fn deduplicate(full_preview: &RemovePreview) -> RemovePreview {
     preview
 }
 
-/// Lines that say how to delete the objects of the ingress controller. One object can be behind many entities.
+/// Lines that say how to delete the objects of the ingress controller. One object can be behind
+/// many entities.
 fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
     let mut commands: BTreeSet<&str> = entities
         .iter()

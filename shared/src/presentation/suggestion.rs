@@ -1,8 +1,8 @@
 //! The commands that kctl suggests in hints and messages.
 //!
 //! Hints cross the wire and the disk as plain strings, also from older members, so a command
-//! travels inside its sentence. [`SuggestedCommand`] writes a command, [`find_commands`] finds it in
-//! a text again, and [`Mention::parse`] restores its structure.
+//! travels inside its sentence. [`SuggestedCommand`] writes a command, [`find_commands`] finds it
+//! in a text again, and [`Mention::parse`] restores its structure.
 
 mod notation;
 

@@ -1,4 +1,5 @@
-//! Shows states as symbol and word, the same in the terminal and in the dashboard. Colour adds no information.
+//! Shows states as symbol and word, the same in the terminal and in the dashboard. Colour adds no
+//! information.
 
 use crate::node_state::NodeState;
 use crate::word_enum;
@@ -18,8 +19,8 @@ word_enum! {
     }
 }
 
-/// Tone and symbol for the word of a state. One table serves all kinds of states, because no word has two meanings. A
-/// word that this version does not know gets `?`.
+/// Tone and symbol for the word of a state. One table serves all kinds of states, because no word
+/// has two meanings. A word that this version does not know gets `?`.
 pub fn mark(word: &str) -> (Tone, &'static str) {
     match word {
         "healthy" | "verified" | "Enabled" | "InUse" | "Done" | "Succeeded" | "running"

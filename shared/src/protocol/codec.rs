@@ -1,7 +1,9 @@
-//! The gRPC codec of tonic with smaller initial buffers, and the pieces in which streams carry large data.
+//! The gRPC codec of tonic with smaller initial buffers, and the pieces in which streams carry
+//! large data.
 //!
-//! tonic allocates 8 KiB for each direction at each end of a call. Thousands of agents keep a stream open that is
-//! mostly idle. Buffers grow for larger messages, and a receiving one shrinks again.
+//! tonic allocates 8 KiB for each direction at each end of a call. Thousands of agents keep a
+//! stream open that is mostly idle. Buffers grow for larger messages, and a receiving one shrinks
+//! again.
 
 use std::marker::PhantomData;
 

@@ -1,6 +1,7 @@
 //! The agent protocol: domain to protobuf and back.
 //!
-//! Reading is strict: a message that gives no valid domain value is an error of the sender (`BAD_MESSAGE`).
+//! Reading is strict: a message that gives no valid domain value is an error of the sender
+//! (`BAD_MESSAGE`).
 //!
 //! The macros of [`wire`] generate both directions:
 //!

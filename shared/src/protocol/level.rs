@@ -1,7 +1,8 @@
 //! Feature levels: what a build can store, replicate and follow.
 //!
-//! A cluster uses a level only when all its members support it. Raise [`Level::SUPPORTED`] with every release that adds a log
-//! command, a replicated field, a rule of `apply`, or a part of the spec's hash.
+//! A cluster uses a level only when all its members support it. Raise [`Level::SUPPORTED`] with
+//! every release that adds a log command, a replicated field, a rule of `apply`, or a part of the
+//! spec's hash.
 
 use std::fmt;
 
@@ -17,12 +18,13 @@ pub struct Level(pub u32);
 impl Level {
     /// The first build of 0.1.0.
     pub const ONE: Self = Self(1);
-    /// The second build of 0.1.0: plugin configurations, signatures, tokens and certificates. It reports no level.
+    /// The second build of 0.1.0: plugin configurations, signatures, tokens and certificates. It
+    /// reports no level.
     pub const TWO: Self = Self(2);
     /// 0.2.0: the level is replicated and stored; ephemeral nodes.
     pub const THREE: Self = Self(3);
-    /// 0.3.0: a release records the rock and server of each of its libraries; removals and configurations are watched on
-    /// traffic; releases in Go.
+    /// 0.3.0: a release records the rock and server of each of its libraries; removals and
+    /// configurations are watched on traffic; releases in Go.
     pub const FOUR: Self = Self(4);
     /// 0.4.0: operations have a purpose, and end only when their configurations are served.
     pub const FIVE: Self = Self(5);

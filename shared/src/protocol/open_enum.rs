@@ -1,7 +1,7 @@
 //! Enums for words that are strings on the wire and on disk.
 //!
-//! A newer peer may send a word that this build does not know. The enum keeps such a word unchanged, so this build
-//! can store it, show it and pass it on.
+//! A newer peer may send a word that this build does not know. The enum keeps such a word
+//! unchanged, so this build can store it, show it and pass it on.
 
 use std::sync::Arc;
 
@@ -9,9 +9,11 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct UnknownWord(pub(crate) Arc<str>);
 
-/// Defines an enum with a variant for each word, and `Other`. It is serialized, shown and sorted as its word.
+/// Defines an enum with a variant for each word, and `Other`. It is serialized, shown and sorted as
+/// its word.
 ///
-/// A `String` of a protobuf message can be compared with a value. A literal cannot, so a misspelt word does not compile.
+/// A `String` of a protobuf message can be compared with a value. A literal cannot, so a misspelt
+/// word does not compile.
 macro_rules! open_enum {
     ($(#[$meta:meta])* pub enum $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)+ }) => {
         #[derive(Clone, PartialEq, Eq, Hash)]

@@ -1,4 +1,5 @@
-//! The kinds and phases of operations and their steps, as the state stores them and as views name them.
+//! The kinds and phases of operations and their steps, as the state stores them and as views name
+//! them.
 
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +75,8 @@ impl StepKind {
         matches!(self, Self::Enable | Self::Disable)
     }
 
-    /// Whether the step must succeed on every node, however long it takes. Holds for rollbacks and removals.
+    /// Whether the step must succeed on every node, however long it takes. Holds for rollbacks and
+    /// removals.
     pub fn must_succeed_everywhere(self) -> bool {
         matches!(
             self,

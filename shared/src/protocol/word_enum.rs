@@ -1,9 +1,10 @@
 //! Enums whose variants each have a word, for messages and for people.
 
-/// Defines an enum with a word for each variant. Unlike an [`crate::open_enum`], it has no value for an unknown word. A derived
-/// `Serialize` writes the name of the variant, not the word.
+/// Defines an enum with a word for each variant. Unlike an [`crate::open_enum`], it has no value
+/// for an unknown word. A derived `Serialize` writes the name of the variant, not the word.
 ///
-/// A `String` of a protobuf message can be compared with a value. A literal cannot, so a misspelt word does not compile.
+/// A `String` of a protobuf message can be compared with a value. A literal cannot, so a misspelt
+/// word does not compile.
 #[macro_export]
 macro_rules! word_enum {
     ($(#[$meta:meta])* $vis:vis enum $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)+ }) => {

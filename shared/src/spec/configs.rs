@@ -14,8 +14,8 @@ use crate::spec::{Failure, Grant, LatePlane};
 use crate::time::Timestamp;
 use crate::word_enum;
 
-/// Work on the configurations that kctl manages in a group, done by one node under the lease: compare them with Kong's,
-/// write the differences if `write` is set, and keep comparing.
+/// Work on the configurations that kctl manages in a group, done by one node under the lease:
+/// compare them with Kong's, write the differences if `write` is set, and keep comparing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigTask {
     pub grant: Grant,
@@ -26,18 +26,20 @@ pub struct ConfigTask {
     pub write: bool,
     /// Also restore the configurations that others changed.
     pub heal: bool,
-    /// Plugins that are being removed or are not installed. The agent leaves their configurations alone.
+    /// Plugins that are being removed or are not installed. The agent leaves their configurations
+    /// alone.
     pub except: BTreeSet<String>,
     /// Write nothing for now: a person holds the group, or the node that has the declarative file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// Configurations that Kong rejected when the revision was applied. The agent does not try them again.
+    /// Configurations that Kong rejected when the revision was applied. The agent does not try them
+    /// again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, Failure>,
 }
 
-/// Paths of secret fields in plugin configurations, such as `config.targets.*.key`, by plugin. Fields that the schema of a
-/// plugin marks are secret anyway.
+/// Paths of secret fields in plugin configurations, such as `config.targets.*.key`, by plugin.
+/// Fields that the schema of a plugin marks are secret anyway.
 pub type SecretFields = BTreeMap<String, BTreeSet<String>>;
 
 /// The result of the latest complete comparison for a [`ConfigTask`].
@@ -51,7 +53,8 @@ pub struct ConfigReport {
     pub pending: u32,
     /// How many configurations differ from Kong's.
     pub differing: u32,
-    /// Describes the first few differing configurations, one sentence each. The sentences contain no configured values.
+    /// Describes the first few differing configurations, one sentence each. The sentences contain
+    /// no configured values.
     pub first: Vec<String>,
     /// Configurations that Kong rejected, by id, with its messages.
     pub refused: BTreeMap<String, Failure>,
@@ -70,7 +73,8 @@ pub struct ConfigReport {
     pub lacking: BTreeMap<String, String>,
 }
 
-/// The plugins whose operations wait only for their configurations, each with the release that it had before.
+/// The plugins whose operations wait only for their configurations, each with the release that it
+/// had before.
 pub type Finishing = BTreeMap<String, Digest>;
 
 /// Configured values that no longer take effect on a node, because the plugin's new release
@@ -81,7 +85,8 @@ pub struct DroppedValues {
     pub operation: OperationId,
     /// The release that lacks their fields.
     pub version: String,
-    /// The first few, with masked secrets: `route pay: config.limit = 7`. Empty if Kong did not list them in time.
+    /// The first few, with masked secrets: `route pay: config.limit = 7`. Empty if Kong did not
+    /// list them in time.
     pub first: Vec<String>,
     pub count: u64,
 }
@@ -127,7 +132,8 @@ impl ConfigReport {
         }
     }
 
-    /// What a person should know about `task`: configurations that Kong rejected, and changes that others made.
+    /// What a person should know about `task`: configurations that Kong rejected, and changes that
+    /// others made.
     pub fn conditions(&self, task: &ConfigTask) -> Vec<Failure> {
         let mut conditions = Vec::new();
         if let Some((_, failure)) = self.refused.first_key_value() {

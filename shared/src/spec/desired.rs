@@ -21,8 +21,8 @@ use crate::probe::Probe;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSpec {
     pub node: NodeId,
-    /// Epoch of the cluster. It changes when the cluster is restored from a backup. The agent rejects specs of another
-    /// epoch.
+    /// Epoch of the cluster. It changes when the cluster is restored from a backup. The agent
+    /// rejects specs of another epoch.
     pub epoch: u64,
     /// Epoch of the node's former cluster, if the node was approved to move from there to `epoch`.
     #[serde(default)]
@@ -40,14 +40,16 @@ pub struct NodeSpec {
     pub secrets: SecretFields,
     #[serde(default, skip_serializing_if = "SignaturePolicy::is_empty")]
     pub signed: SignaturePolicy,
-    /// Plugins to watch on traffic, with their probes. This changes only with a grant, so the hash can leave it out, and
-    /// agents that cannot watch accept the spec.
+    /// Plugins to watch on traffic, with their probes. This changes only with a grant, so the hash
+    /// can leave it out, and agents that cannot watch accept the spec.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub watch: BTreeMap<PluginName, Vec<Probe>>,
-    /// The node leaves the cluster with its plugins: the boot gate changes nothing any more. The hash leaves it out too.
+    /// The node leaves the cluster with its plugins: the boot gate changes nothing any more. The
+    /// hash leaves it out too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub released: bool,
-    /// The plugins whose grant is for more than an ordinary change. The hash leaves it out, like `watch`.
+    /// The plugins whose grant is for more than an ordinary change. The hash leaves it out, like
+    /// `watch`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub purposes: BTreeMap<PluginName, Purpose>,
     /// Plugins whose operations wait only for their configurations. A plugin is added only with a
@@ -69,7 +71,8 @@ impl SignaturePolicy {
         self.keys.is_empty() && self.signatures.is_empty()
     }
 
-    /// Checks a release against these keys and, if there are any, also against the node's `node_keys`.
+    /// Checks a release against these keys and, if there are any, also against the node's
+    /// `node_keys`.
     ///
     /// # Errors
     /// As [`crate::signature::check`].
@@ -124,7 +127,8 @@ impl NodeSpec {
         self.purposes.get(plugin).copied().unwrap_or_default()
     }
 
-    /// The spec without the parts that an agent of `level` does not know. It would compute another hash and reject the spec.
+    /// The spec without the parts that an agent of `level` does not know. It would compute another
+    /// hash and reject the spec.
     #[must_use]
     pub fn at_level(mut self, level: Level) -> Self {
         if level < Level::TWO {
@@ -136,7 +140,8 @@ impl NodeSpec {
             }
         }
         if level < Level::FOUR {
-            // Such an agent then rejects the artifact of a release in Go, and follows the rest of the spec.
+            // Such an agent then rejects the artifact of a release in Go, and follows the rest of
+            // the spec.
             for plugin in self.plugins.values_mut() {
                 let as_lua = |release| ReleaseRef {
                     runtime: Runtime::Lua,
@@ -178,7 +183,8 @@ impl NodeSpec {
     }
 }
 
-/// The desired state of one plugin on a node. The agent does not touch plugins that the spec does not name.
+/// The desired state of one plugin on a node. The agent does not touch plugins that the spec does
+/// not name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginSpec {
     pub grant: Grant,
@@ -186,10 +192,11 @@ pub struct PluginSpec {
     pub operation: OperationId,
     /// Must be listed in `plugins` and proven loaded; `None`: must not be listed.
     pub enabled: Option<ReleaseRef>,
-    /// Files that must be on the node. Always includes `enabled`. Other releases of this plugin are deleted as soon as
-    /// neither the directive nor a living worker needs them.
+    /// Files that must be on the node. Always includes `enabled`. Other releases of this plugin are
+    /// deleted as soon as neither the directive nor a living worker needs them.
     pub staged: BTreeSet<ReleaseRef>,
-    /// Prove in a scratch Kong that the node's list loads with this release in it; nothing running is touched.
+    /// Prove in a scratch Kong that the node's list loads with this release in it; nothing running
+    /// is touched.
     pub preflight: Option<ReleaseRef>,
     /// Start a scratch Kong for the preflight even if the list loads without an error.
     #[serde(default)]
@@ -202,8 +209,9 @@ pub struct PluginSpec {
     pub force_config: bool,
 }
 
-/// Work on Kong's plugin entities for one node of a group: delete or re-create the listed ids, then scan and keep
-/// scanning. The node works only while it holds the lease (see the agent protocol's `Welcome.lease_ms`).
+/// Work on Kong's plugin entities for one node of a group: delete or re-create the listed ids, then
+/// scan and keep scanning. The node works only while it holds the lease (see the agent protocol's
+/// `Welcome.lease_ms`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityTask {
     pub grant: Grant,

@@ -1,4 +1,5 @@
-//! What an agent reports about its Kong: version, health, database and, in hybrid mode, data planes.
+//! What an agent reports about its Kong: version, health, database and, in hybrid mode, data
+//! planes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,8 @@ pub struct KongFacts {
     /// Hash over the certificate that the Kongs of a hybrid cluster share; else empty.
     #[serde(default)]
     pub cluster: String,
-    /// Plugins that did not come with Kong and that configurations use; empty without an Admin API to ask.
+    /// Plugins that did not come with Kong and that configurations use; empty without an Admin API
+    /// to ask.
     #[serde(default)]
     pub in_use: BTreeSet<String>,
     /// The id under which a data plane reports to its control plane; else empty.
@@ -60,7 +62,8 @@ pub struct KongFacts {
     /// How often the agent has reloaded or restarted Kong since the agent started.
     #[serde(default)]
     pub reloads: u64,
-    /// The node's processor; see [`Architecture::native_name`]. Empty from agents that run no plugins in Go.
+    /// The node's processor; see [`Architecture::native_name`]. Empty from agents that run no
+    /// plugins in Go.
     #[serde(default)]
     pub architecture: String,
     /// Milliseconds until this Kong learns of an entity that another node has written.
@@ -79,14 +82,16 @@ impl KongFacts {
         self.posted.as_ref().is_some_and(|posted| posted.awaited)
     }
 
-    /// Whether Kong runs and is as ready as it can be. Without an Admin API there may be no way to ask it.
+    /// Whether Kong runs and is as ready as it can be. Without an Admin API there may be no way to
+    /// ask it.
     pub fn is_healthy(&self) -> bool {
         self.state == KongState::Running
             && (self.ready || !self.has_admin_api || self.awaits_config())
     }
 }
 
-/// The configuration of a Kong with neither a database nor a declarative file: it is posted to `/config`.
+/// The configuration of a Kong with neither a database nor a declarative file: it is posted to
+/// `/config`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PostedConfig {
     /// None has arrived yet, so Kong is unready by design.
@@ -108,7 +113,8 @@ pub struct LostPlane {
     pub incompatible: Option<String>,
 }
 
-/// A data plane of Kong's hybrid mode that has not shown its control plane that it runs the present configuration.
+/// A data plane of Kong's hybrid mode that has not shown its control plane that it runs the present
+/// configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatePlane {
     /// As in [`KongFacts::plane`].

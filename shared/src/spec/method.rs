@@ -1,4 +1,5 @@
-//! The install methods: how a release gets onto a node and off it again. Each method has its own way to uninstall.
+//! The install methods: how a release gets onto a node and off it again. Each method has its own
+//! way to uninstall.
 
 use std::fmt;
 use std::path::{Component, Path};
@@ -11,8 +12,9 @@ use crate::fault::Fault;
 /// Longest directory that may be given, in bytes.
 const MAX_DIRECTORY_BYTES: usize = 200;
 
-/// Chosen for each install and stored with the release. It is part of a release's identity on a node: with another
-/// method the agent places the same files again and removes the former placement.
+/// Chosen for each install and stored with the release. It is part of a release's identity on a
+/// node: with another method the agent places the same files again and removes the former
+/// placement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Method {
     /// Unpacked by the agent into its own store. Needs nothing on the node.
@@ -25,9 +27,11 @@ pub enum Method {
         /// From sources, with `luarocks make`; else from a rock, with `luarocks install`.
         make: bool,
     },
-    /// Already on the node, installed without kctl: compared and listed, never copied, changed or deleted.
+    /// Already on the node, installed without kctl: compared and listed, never copied, changed or
+    /// deleted.
     Path {
-        /// The plugin's own directory, or one with `kong/plugins/NAME` in it; `None`: wherever Lua finds it.
+        /// The plugin's own directory, or one with `kong/plugins/NAME` in it; `None`: wherever Lua
+        /// finds it.
         dir: Option<String>,
     },
 }
@@ -116,7 +120,8 @@ impl Method {
     }
 }
 
-/// Checks that a directory is absolute and has no characters that are special to Lua, nginx or a shell.
+/// Checks that a directory is absolute and has no characters that are special to Lua, nginx or a
+/// shell.
 fn validate_directory(place: &str) -> Result<String, String> {
     let is_safe_char = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
     let path = Path::new(place);

@@ -1,9 +1,10 @@
-//! Settings of kong.conf that Kong passes on to nginx, `nginx_<block>_<directive> = value`. A plugin may need them in
-//! addition to its files, for example for a shared dictionary.
+//! Settings of kong.conf that Kong passes on to nginx, `nginx_<block>_<directive> = value`. A
+//! plugin may need them in addition to its files, for example for a shared dictionary.
 //!
-//! Kong writes `<directive> <value>;` into the block for each. A key counts once in kong.conf, so several directives of
-//! one name are written as one value, `a 1m; lua_shared_dict b 1m`, which nginx reads as two (see Kong's
-//! `conf_loader/parse.lua` and `templates/nginx_kong.lua`). Here each is a setting of its own.
+//! Kong writes `<directive> <value>;` into the block for each. A key counts once in kong.conf, so
+//! several directives of one name are written as one value, `a 1m; lua_shared_dict b 1m`, which
+//! nginx reads as two (see Kong's `conf_loader/parse.lua` and `templates/nginx_kong.lua`). Here
+//! each is a setting of its own.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -32,7 +33,8 @@ const BLOCKS: [&str; 11] = [
     "sproxy",
     "supstream",
 ];
-/// Directives that only the node's owner may set, because they decide how and as which user Kong runs.
+/// Directives that only the node's owner may set, because they decide how and as which user Kong
+/// runs.
 const RESERVED_DIRECTIVES: [&str; 6] = [
     "daemon",
     "pid",
@@ -78,8 +80,8 @@ impl NginxSetting {
     }
 
     /// # Errors
-    /// `NGINX_INVALID` if Kong does not inject this directive, or if the value holds several directives or would end
-    /// its line.
+    /// `NGINX_INVALID` if Kong does not inject this directive, or if the value holds several
+    /// directives or would end its line.
     pub fn new(key: &str, value: &str) -> Result<Self, Fault> {
         let is_key_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
         let (block, directive) = split_key(key).unwrap_or_default();
@@ -167,7 +169,8 @@ pub fn find_contradiction<'a>(
     })
 }
 
-/// Splits a line of kong.conf into one setting for each nginx directive. Empty for keys that are not for nginx.
+/// Splits a line of kong.conf into one setting for each nginx directive. Empty for keys that are
+/// not for nginx.
 pub fn split_settings(key: &str, value: &str) -> BTreeSet<NginxSetting> {
     let Some((block, _)) = split_key(key).filter(|(block, _)| BLOCKS.contains(block)) else {
         return BTreeSet::new();

@@ -25,7 +25,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Reads `GET /path` or `/path`, and headers like `Name: value`. An empty `host` and a `status` of 0 mean none.
+    /// Reads `GET /path` or `/path`, and headers like `Name: value`. An empty `host` and a `status`
+    /// of 0 mean none.
     ///
     /// # Errors
     /// `INVALID_ROLLOUT`.

@@ -1,4 +1,5 @@
-//! What runs a release, and on which processors. Both follow from the release's files, so nothing else stores them.
+//! What runs a release, and on which processors. Both follow from the release's files, so nothing
+//! else stores them.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,8 @@ use crate::word_enum;
 pub const DUMP_FILE: &str = "kctl-dump.json";
 
 word_enum! {
-    /// What runs a release. It decides the release's files, its settings in kong.conf, and its proof.
+    /// What runs a release. It decides the release's files, its settings in kong.conf, and its
+    /// proof.
     #[derive(Default, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     pub enum Runtime {
         /// Kong's workers load its modules.
@@ -36,7 +38,8 @@ impl Runtime {
         *self == Self::Lua
     }
 
-    /// Whether this version of Kong serves requests without a plugin in Go while its server is down.
+    /// Whether this version of Kong serves requests without a plugin in Go while its server is
+    /// down.
     pub fn is_skipped_when_down(self, kong: &str) -> bool {
         self == Self::Go && kong_major_minor(kong).is_some_and(|line| line < (3, 8))
     }
@@ -65,7 +68,8 @@ impl Architecture {
         Self::parse(Self::native_name())
     }
 
-    /// The path of its executable in a release. go-pdk takes the plugin's name from that of the file.
+    /// The path of its executable in a release. go-pdk takes the plugin's name from that of the
+    /// file.
     pub fn executable(self, plugin: &PluginName) -> String {
         Self::executable_for(self.as_str(), plugin)
     }

@@ -11,7 +11,8 @@ pub type KongRocks = BTreeMap<String, String>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KongLibraries {
     pub rocks: KongRocks,
-    /// The modules of Kong, its bundled plugins, its libraries and OpenResty, without a final `.init`.
+    /// The modules of Kong, its bundled plugins, its libraries and OpenResty, without a final
+    /// `.init`.
     pub modules: BTreeSet<String>,
 }
 

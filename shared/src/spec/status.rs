@@ -68,7 +68,8 @@ pub struct FoundPlugin {
     pub digest: Option<Digest>,
     pub dir: String,
     pub loaded: bool,
-    /// How kctl placed it, if it did: with `--local`, or before the cluster was restored from an older backup.
+    /// How kctl placed it, if it did: with `--local`, or before the cluster was restored from an
+    /// older backup.
     #[serde(default)]
     pub placed: Option<Method>,
     /// It has no Lua files, because a plugin server runs it.
@@ -119,12 +120,13 @@ pub struct PluginStatus {
     pub preflight_check: PreflightCheck,
     /// What the agent is doing with the plugin.
     pub word: StepWord,
-    /// Set when the agent gave up on this grant. The node is back in its former state unless the message says
-    /// otherwise.
+    /// Set when the agent gave up on this grant. The node is back in its former state unless the
+    /// message says otherwise.
     pub failure: Option<Failure>,
     /// Set while something outside the agent blocks it. The agent retries by itself.
     pub waiting: Option<Failure>,
-    /// Workers that may still run code of this plugin after it was disabled, or code of a former release.
+    /// Workers that may still run code of this plugin after it was disabled, or code of a former
+    /// release.
     pub old_workers: u32,
 }
 
@@ -143,7 +145,8 @@ pub struct EntityReport {
     pub waiting: Option<Failure>,
     /// Digest under which the control plane saved those `entities` that the task does not list.
     pub saved: Option<Digest>,
-    /// How many of the latest scans in a row showed every entity to re-create, or Kong's refusal to accept it.
+    /// How many of the latest scans in a row showed every entity to re-create, or Kong's refusal to
+    /// accept it.
     pub attached_in_a_row: u64,
     /// Entities that Kong refuses to accept again, by id, with its error messages.
     pub refused: BTreeMap<String, Failure>,
@@ -163,8 +166,8 @@ impl EntityReport {
         }
     }
 
-    /// Whether both belong to the same task. The grant alone does not tell: one decision may request scans for several
-    /// operations.
+    /// Whether both belong to the same task. The grant alone does not tell: one decision may
+    /// request scans for several operations.
     pub fn is_for_same_task(&self, other: &Self) -> bool {
         self.grant == other.grant
             && self.operation == other.operation

@@ -149,7 +149,8 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Appends what happened from the end of the timeline until `now`. It starts over if the clock was set back.
+    /// Appends what happened from the end of the timeline until `now`. It starts over if the clock
+    /// was set back.
     pub fn push(&mut self, mut slice: Slice, now: Timestamp) {
         if now < self.until {
             self.slices.clear();
@@ -168,7 +169,8 @@ impl Timeline {
         self.slices.drain(..excess);
     }
 
-    /// Walks from the newest slice to the oldest, and merges neighbours that are short for their age.
+    /// Walks from the newest slice to the oldest, and merges neighbours that are short for their
+    /// age.
     fn merge_aged_slices(&mut self) {
         let mut age_ms = 0;
         let mut reloads_seen = 0;
@@ -290,7 +292,8 @@ impl<'a> History<'a> {
             .map(|(span, _)| span.start)
     }
 
-    /// How the memory of the serving workers has grown, if it rose in each third of a window and still does.
+    /// How the memory of the serving workers has grown, if it rose in each third of a window and
+    /// still does.
     pub fn find_memory_growth(self) -> Option<MemoryGrowth> {
         let oldest_sample = self.memory_samples().last().map(|(span, _)| span.start);
         let workers_started = self.reloads().next().or(oldest_sample)?;

@@ -1,6 +1,7 @@
 //! What an agent sees of its Kong's traffic: what clients get, and the errors of plugins.
 //!
-//! The agent only counts. The leader decides whether a change has been watched for long enough, and whether it did harm.
+//! The agent only counts. The leader decides whether a change has been watched for long enough, and
+//! whether it did harm.
 //!
 //! A *watch* is the time after a node loaded a release in which its errors and probes are checked.
 
@@ -14,7 +15,8 @@ use crate::spec::Grant;
 use crate::time::Timestamp;
 use crate::timeline::Timeline;
 
-/// A watch is complete after this many requests. An error on one request in ten escapes it once in 37,000 times.
+/// A watch is complete after this many requests. An error on one request in ten escapes it once in
+/// 37,000 times.
 pub const WATCH_REQUESTS: u64 = 100;
 /// A watch is complete after this many milliseconds, however few requests came.
 pub const WATCH_MS: u64 = 10_000;
@@ -25,7 +27,8 @@ pub const SCRUBBED: &str = "…";
 pub struct TrafficReport {
     /// Requests arrive at the node's proxy.
     pub busy: bool,
-    /// A change takes this node out of service for a moment: the agent drains it, or restarts its Kong.
+    /// A change takes this node out of service for a moment: the agent drains it, or restarts its
+    /// Kong.
     pub interrupts: bool,
     /// Why the agent cannot read Kong's error log, or not all of it.
     pub unreadable: Option<String>,
@@ -41,7 +44,8 @@ pub struct TrafficReport {
     /// How the latest worker that ended abnormally did so, such as `on signal 11`.
     #[serde(default)]
     pub last_crash: String,
-    /// For how many milliseconds, at most, Kong still uses a plugin configuration that has changed in its database.
+    /// For how many milliseconds, at most, Kong still uses a plugin configuration that has changed
+    /// in its database.
     #[serde(default)]
     pub config_delay_ms: u64,
 }
@@ -52,7 +56,8 @@ pub struct Watch {
     pub grant: Grant,
     /// The node's own Admin API shows configurations of the plugin.
     pub configured: bool,
-    /// For how many milliseconds the agent has watched, up to [`WATCH_MS`]; `None` on a node that is known to be idle.
+    /// For how many milliseconds the agent has watched, up to [`WATCH_MS`]; `None` on a node that
+    /// is known to be idle.
     pub watched_ms: Option<u64>,
     /// Requests on all routes, without probes; `None` if the agent cannot count them.
     pub requests: Option<u64>,
@@ -76,7 +81,8 @@ pub struct LuaError {
     /// The common prefix of the messages of all these errors, with `#` for numbers and ids.
     pub pattern: String,
     pub count: u64,
-    /// When the present series of errors began, and its latest error, by the node's clock; `None` once it has ended.
+    /// When the present series of errors began, and its latest error, by the node's clock; `None`
+    /// once it has ended.
     pub ongoing: Option<(Timestamp, Timestamp)>,
     /// The latest error before that series.
     #[serde(default)]
@@ -99,8 +105,8 @@ impl LuaError {
             && (self.pattern.starts_with(&former.pattern) || self.is_scrubbed_from(former))
     }
 
-    /// Whether this pattern is that of `other` with parts scrubbed. A client causes that by sending words of the error in its
-    /// query, which must not make it another error.
+    /// Whether this pattern is that of `other` with parts scrubbed. A client causes that by sending
+    /// words of the error in its query, which must not make it another error.
     pub fn is_scrubbed_from(&self, other: &Self) -> bool {
         // Each `SCRUBBED` matches any text, like `*` in a glob.
         let Some((prefix, rest)) = self.pattern.split_once(SCRUBBED) else {

@@ -1,4 +1,5 @@
-//! Runs the benchmarks. It prints each figure, then all of them as a table, and exits with 1 if a target is missed.
+//! Runs the benchmarks. It prints each figure, then all of them as a table, and exits with 1 if a
+//! target is missed.
 //!
 //! [`parts`] has the benchmarks, and [`harness`] the code that they share. They measure the shipped
 //! executable, or say where they cannot. docs/benchmarks.md explains the figures.
@@ -30,14 +31,16 @@ use crate::parts::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// In the order in which they run. `plan` reads the memory of this process, so it comes before the simulated agents.
+/// In the order in which they run. `plan` reads the memory of this process, so it comes before the
+/// simulated agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
     /// Resident memory of an idle agent and member.
     Memory,
     /// The time that the agent adds to Kong's own commands.
     Agent,
-    /// Changes of one and of ten plugins on three nodes, compared with a shell loop and with bare signals.
+    /// Changes of one and of ten plugins on three nodes, compared with a shell loop and with bare
+    /// signals.
     Rollout,
     /// The time that --local adds to an install.
     Local,
@@ -49,11 +52,13 @@ enum Part {
     Start,
     /// Comparison of thousands of plugin configurations with Kong's. Needs a real Kong.
     Configs,
-    /// Resolving a plugin from a rocks server as large as the public one, compared with `luarocks install`.
+    /// Resolving a plugin from a rocks server as large as the public one, compared with
+    /// `luarocks install`.
     Resolve,
     /// Placing a rock, compared with `luarocks install`. Calls kctl's libraries in this process.
     Unpack,
-    /// The leader's decisions and a snapshot, with thousands of nodes and 50 plugins. Calls kctl's libraries in this process.
+    /// The leader's decisions and a snapshot, with thousands of nodes and 50 plugins. Calls kctl's
+    /// libraries in this process.
     Plan,
     /// Committed writes and linearizable reads of three members, compared with etcd.
     Writes,
@@ -69,16 +74,20 @@ enum Part {
 struct Args {
     /// The parts to run; all by default.
     parts: Vec<Part>,
-    /// The kctl to measure, such as that of an unpacked package; by default the one beside this program.
+    /// The kctl to measure, such as that of an unpacked package; by default the one beside this
+    /// program.
     #[arg(long, value_name = "PATH")]
     kctl: Option<PathBuf>,
-    /// A real Kong for agent, rollout, local, throws, traffic, start and configs; the stand-in by default.
+    /// A real Kong for agent, rollout, local, throws, traffic, start and configs; the stand-in by
+    /// default.
     #[arg(long, value_name = "PATH")]
     kong: Option<PathBuf>,
-    /// Postgres server for rollout, local, throws, traffic and configs with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
+    /// Postgres server for rollout, local, throws, traffic and configs with a real Kong, such as
+    /// postgres://kong:kong@127.0.0.1:5432.
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
-    /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and dashboard, and 3 for the others.
+    /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and
+    /// dashboard, and 3 for the others.
     #[arg(long, value_parser = at_least(1))]
     rounds: Option<usize>,
     /// Duration of each round of writes, in seconds.
@@ -93,7 +102,8 @@ struct Args {
     /// Number of nodes for plan.
     #[arg(long, default_value_t = 10_000, value_parser = at_least(10))]
     nodes: usize,
-    /// Keep the cluster of dashboard running for so long after the measurement, for a look with a browser.
+    /// Keep the cluster of dashboard running for so long after the measurement, for a look with a
+    /// browser.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     keep: u64,
 }

@@ -33,7 +33,8 @@ pub enum SpecOutcome {
     Violates(Invariant),
 }
 
-/// Performs one step towards the spec. Returns `None` if there is nothing to do or the agent has to wait.
+/// Performs one step towards the spec. Returns `None` if there is nothing to do or the agent has to
+/// wait.
 ///
 /// `in_use` says that this Kong sees entities of the plugin. It then refuses a reload without it.
 pub fn act(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect> {
@@ -198,8 +199,8 @@ pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool 
     true
 }
 
-/// Makes one request of a scan: deletes or re-creates an entity. After the last request the scan is complete. Returns
-/// the deleted entity, or 0.
+/// Makes one request of a scan: deletes or re-creates an entity. After the last request the scan is
+/// complete. Returns the deleted entity, or 0.
 pub fn continue_scan(setup: &Setup, machine: &mut Machine, entities: &mut Mask) -> Option<Mask> {
     if !machine.has_lease {
         return None;
@@ -251,7 +252,8 @@ fn report_scan(setup: &Setup, machine: &mut Machine, scan: Scan) {
     });
 }
 
-/// Whether an entity can be created through this node. An Admin API accepts only plugins that its Kong has loaded.
+/// Whether an entity can be created through this node. An Admin API accepts only plugins that its
+/// Kong has loaded.
 pub fn accepts_entities(machine: &Machine, admins: Mask, node: usize) -> bool {
     has(admins, node) && machine.kong.loaded
 }

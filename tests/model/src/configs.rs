@@ -1,8 +1,9 @@
 //! A model of how a plugin configuration gets into Kong while others change Kong too.
 //!
-//! A user sets a new *revision*. The leader gives one of two nodes, the *applier*, the task to write
-//! it. That node compares Kong with the revision, asks the leader to confirm its task, and writes
-//! while its lease lasts. Once it reports that Kong has the revision, the revision is *applied*.
+//! A user sets a new *revision*. The leader gives one of two nodes, the *applier*, the task to
+//! write it. That node compares Kong with the revision, asks the leader to confirm its task, and
+//! writes while its lease lasts. Once it reports that Kong has the revision, the revision is
+//! *applied*.
 //!
 //! The value in Kong is the number of the revision that wrote it, or [`FOREIGN_VALUE`].
 

@@ -6,7 +6,8 @@
 //!
 //! [`leader`] has the decisions; this file has the pods, the events and the invariants.
 //!
-//! The main model covers what happens within a node, and entities. Here a node has the plugin or not, and no release fails.
+//! The main model covers what happens within a node, and entities. Here a node has the plugin or
+//! not, and no release fails.
 
 mod leader;
 
@@ -23,7 +24,8 @@ pub const PROOF: &str = "proof";
 pub const NAMED: &str = "named";
 /// A goodbye, or a decision about silence, never removes an agent that has started since.
 pub const GOODBYE: &str = "goodbye";
-/// When nothing is left to do, every pod that can be reached has the plugin exactly if the group has it.
+/// When nothing is left to do, every pod that can be reached has the plugin exactly if the group
+/// has it.
 pub const EXACT: &str = "exact";
 /// When nothing is left to do and a pod can be reached, no operation runs.
 pub const ENDS: &str = "ends";
@@ -69,7 +71,8 @@ pub struct Setup {
     pub running: Mask,
     /// The node names that pods may have.
     pub names: Mask,
-    /// Requests of users, in this order. The plugin is installed at the beginning if the first one removes it.
+    /// Requests of users, in this order. The plugin is installed at the beginning if the first one
+    /// removes it.
     pub requests: &'static [Kind],
     pub budget: Budget,
     pub mutant: Option<Mutant>,

@@ -1,25 +1,27 @@
-//! The invariants of ARCHITECTURE.md, as far as the model can state them. Violations are kept in the state, so that the
-//! checker finds the shortest path to them.
+//! The invariants of ARCHITECTURE.md, as far as the model can state them. Violations are kept in
+//! the state, so that the checker finds the shortest path to them.
 //!
-//! - **I1** Files are deleted only if nothing on the node needs them, and only while an install is rolled back or after
-//!   the unload barrier. By then no node of the group runs the plugin.
-//! - **I2** No kong.conf drops the plugin before the detach barrier, except to roll back an unverified
-//!   change or an install. Nodes without an Admin API drop it last. No entity exists at the Admin API
-//!   fence or at the unload barrier, and none is created after that barrier.
+//! - **I1** Files are deleted only if nothing on the node needs them, and only while an install is
+//!   rolled back or after the unload barrier. By then no node of the group runs the plugin.
+//! - **I2** No kong.conf drops the plugin before the detach barrier, except to roll back an
+//!   unverified change or an install. Nodes without an Admin API drop it last. No entity exists at
+//!   the Admin API fence or at the unload barrier, and none is created after that barrier.
 //! - **I3** A kong.conf lists the plugin only if its files are there.
 //! - **I4** Committed results stay: steps that are over stay over, and ended operations stay ended.
 //! - **I6** At most one operation runs, and it has the lock.
-//! - **I7** No step begins before all earlier steps are over. What a barrier states is true on every node that it
-//!   names.
+//! - **I7** No step begins before all earlier steps are over. What a barrier states is true on
+//!   every node that it names.
 //! - **I8** The generation that an agent follows never decreases. One generation has one spec.
 //! - **I9** Only recorded entities are deleted.
-//! - **I15** Reports from before an agent's restart or from a decommissioned node complete no barrier. A leaving node
-//!   is not dispatched. A node that is forgotten with proof has nothing left.
+//! - **I15** Reports from before an agent's restart or from a decommissioned node complete no
+//!   barrier. A leaving node is not dispatched. A node that is forgotten with proof has nothing
+//!   left.
 //! - **Stuck** Every running operation can still move. Whether it ends in time is not checked.
-//! - **End** The result of an operation is true: the plugin is gone, installed, or as before with every entity.
+//! - **End** The result of an operation is true: the plugin is gone, installed, or as before with
+//!   every entity.
 //!
-//! Not checked here: I5, because the model has no migrations; I10 to I14 and I16, because they are about bytes, clocks
-//! and several plugins, which the model does not have either.
+//! Not checked here: I5, because the model has no migrations; I10 to I14 and I16, because they are
+//! about bytes, clocks and several plugins, which the model does not have either.
 
 mod state;
 
@@ -221,7 +223,8 @@ fn is_result_true(world: &World, operation: &Operation) -> bool {
     }
 }
 
-/// The operation that explains the plugin's present state: the running one, or the last one that ended.
+/// The operation that explains the plugin's present state: the running one, or the last one that
+/// ended.
 pub(crate) fn latest_operation(cluster: &Cluster) -> Option<&Operation> {
     cluster
         .running_operation()

@@ -1,4 +1,5 @@
-//! A model of how a plugin is installed, removed and restored, for a model checker that tries every order of events.
+//! A model of how a plugin is installed, removed and restored, for a model checker that tries every
+//! order of events.
 //!
 //! | Module | Content |
 //! |---|---|
@@ -11,11 +12,13 @@
 //! | [`world`], [`events`] | The complete state, and the events that can happen next |
 //! | [`invariants`], [`check`] | The invariants, and a run of the checker |
 //!
-//! The model follows the product but is smaller: one group, one plugin, one release, up to three nodes. It has no
-//! clock. Where the product waits for a time (a lease and its margin), the model tries both: the time has passed, or
-//! not. Preflights, waves by percentage, pauses, excuses and drift are left out.
+//! The model follows the product but is smaller: one group, one plugin, one release, up to three
+//! nodes. It has no clock. Where the product waits for a time (a lease and its margin), the model
+//! tries both: the time has passed, or not. Preflights, waves by percentage, pauses, excuses and
+//! drift are left out.
 //!
-//! Two models stand apart: [`configs`], how plugin configurations get into Kong, and [`ephemeral`], nodes that come and go.
+//! Two models stand apart: [`configs`], how plugin configurations get into Kong, and [`ephemeral`],
+//! nodes that come and go.
 //!
 //! A planted bug ([`setup::Mutant`]) leaves out one guard.
 

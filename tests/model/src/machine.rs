@@ -101,7 +101,8 @@ pub enum Activity {
     RollbackReloading,
 }
 
-/// A scan that has begun: the entities that it saw, and those that it still has to delete or re-create.
+/// A scan that has begun: the entities that it saw, and those that it still has to delete or
+/// re-create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Scan {
     pub grant: u8,

@@ -20,7 +20,8 @@ use crate::setup::{Mutant, Setup};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Inventory {
     pub reports: [Option<Report>; NODES],
-    /// The result of a scan arrived after the last verdict. Used only for [`Mutant::FenceByArrival`].
+    /// The result of a scan arrived after the last verdict. Used only for
+    /// [`Mutant::FenceByArrival`].
     pub scanned: bool,
 }
 
@@ -85,7 +86,8 @@ impl Round<'_> {
         self.dispatch(id, operation, step)
     }
 
-    /// The node's report, if it comes from the registered start of its agent. Earlier reports prove nothing.
+    /// The node's report, if it comes from the registered start of its agent. Earlier reports prove
+    /// nothing.
     pub fn current_report(&self, node: usize) -> Option<&Report> {
         let unchecked = self.setup.has_mutant(Mutant::NoIncarnationCheck);
         let report = self.inventory.reports[node].as_ref()?;
@@ -146,9 +148,9 @@ impl Round<'_> {
 
     /// Whether a `Disable` step may end, once all its nodes are verified.
     ///
-    /// Two barriers need a fresh scan without entities: the Admin API fence, after the last node with
-    /// an Admin API, and the unload barrier, before files are deleted. The latter also waits for old
-    /// workers.
+    /// Two barriers need a fresh scan without entities: the Admin API fence, after the last node
+    /// with an Admin API, and the unload barrier, before files are deleted. The latter also waits
+    /// for old workers.
     fn may_end_disable(&self, operation: &Operation, step: &Step) -> bool {
         let Some(next) = operation.steps.get(operation.cursor + 1) else {
             return true;
@@ -175,7 +177,8 @@ impl Round<'_> {
         })
     }
 
-    /// Dispatches nodes; for a reload only one at a time. A node that gave up in a step that must succeed tries again.
+    /// Dispatches nodes; for a reload only one at a time. A node that gave up in a step that must
+    /// succeed tries again.
     fn dispatch(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
         let acting = step.unsettled() & step.dispatched();
         let waiting = step.unsettled() & !acting;

@@ -1,7 +1,7 @@
 //! The scenarios that the model checker explores.
 //!
-//! The number of states grows quickly with each node and fault. So each scenario combines only a few
-//! faults, and lists the goals that must be reachable with them.
+//! The number of states grows quickly with each node and fault. So each scenario combines only a
+//! few faults, and lists the goals that must be reachable with them.
 
 use crate::cluster::Kind;
 use crate::mask::Mask;
@@ -54,7 +54,8 @@ const INSTALL: Setup = Setup {
     ..REMOVE
 };
 
-/// Small enough for every test run, but large enough to reach each end and to reveal each planted bug.
+/// Small enough for every test run, but large enough to reach each end and to reveal each planted
+/// bug.
 pub const ALL: &[Setup] = &[
     REMOVE,
     Setup {
@@ -340,8 +341,8 @@ pub const LARGE: &[Setup] = &[
     },
 ];
 
-/// Configurations that are too large to check completely. Any number of their states can be checked, and no goal has to
-/// be reached.
+/// Configurations that are too large to check completely. Any number of their states can be
+/// checked, and no goal has to be reached.
 pub const ENDLESS: &[Setup] = &[
     Setup {
         name: "leave, abort, late",

@@ -1,5 +1,5 @@
-//! Describes one run of the model checker: the initial state, the number of faults of each kind, the
-//! states to reach, and the planted bug.
+//! Describes one run of the model checker: the initial state, the number of faults of each kind,
+//! the states to reach, and the planted bug.
 
 use crate::cluster::Kind;
 use crate::mask::Mask;
@@ -129,11 +129,13 @@ pub enum Mutant {
     JoinerStraightToActive,
     /// A removal can be aborted while files are being deleted.
     AbortAfterUnloadBarrier,
-    /// The fence counts a scan that began before the last node dropped the plugin, if its result arrives later.
+    /// The fence counts a scan that began before the last node dropped the plugin, if its result
+    /// arrives later.
     FenceByArrival,
     /// A node that joins after the point of no return gets the spec from before the removal.
     JoinerEnabledAfterUnloadBarrier,
-    /// A rollback can leave out nodes that were dispatched, if its proposer did not know about them.
+    /// A rollback can leave out nodes that were dispatched, if its proposer did not know about
+    /// them.
     RollbackUnchecked,
     /// A node counts as done when no worker has the plugin, although its kong.conf still lists it.
     ListedCountsAsGone,

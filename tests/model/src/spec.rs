@@ -50,7 +50,8 @@ pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
     }
     let operation = cluster.running_operation().map(|(_, operation)| operation);
     if cluster.is_leaving(node) {
-        // A leaving node removes everything, but can still work on entities, which belong to the group.
+        // A leaving node removes everything, but can still work on entities, which belong to the
+        // group.
         spec.grant = cluster.leaving[node];
         spec.task = operation.and_then(|operation| entity_task(operation, node));
         return spec;

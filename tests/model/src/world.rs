@@ -1,4 +1,5 @@
-//! The complete state of the model: the log's state, the leader's memory, the nodes and the entities.
+//! The complete state of the model: the log's state, the leader's memory, the nodes and the
+//! entities.
 //!
 //! The checker clones a [`World`] for each event. The parts that most events leave alone are shared
 //! through `Arc`.

@@ -1,4 +1,5 @@
-//! Checks every order of events in which plugin configurations can get into Kong, and that each guard is needed.
+//! Checks every order of events in which plugin configurations can get into Kong, and that each
+//! guard is needed.
 
 use kctl_model::configs::{Mutant, Setup};
 use stateright::{Checker, HasDiscoveries, Model as _};
@@ -12,8 +13,8 @@ const SETUP: Setup = Setup {
 };
 const INVARIANTS: [&str; 3] = ["changes stay", "the newest stays", "applied is there"];
 
-/// Checks the model. Returns its number of states, and the first violated invariant with the actions
-/// that lead to it.
+/// Checks the model. Returns its number of states, and the first violated invariant with the
+/// actions that lead to it.
 fn check_model(mutant: Option<Mutant>) -> (usize, Option<String>) {
     let checker = Setup { mutant, ..SETUP }
         .checker()

@@ -1,5 +1,5 @@
-//! Plants one bug at a time, and checks that it violates an invariant. The same configuration has no violation without
-//! the bug.
+//! Plants one bug at a time, and checks that it violates an invariant. The same configuration has
+//! no violation without the bug.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

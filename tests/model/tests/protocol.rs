@@ -1,6 +1,8 @@
-//! Checks every order of events within the bounds of each configuration, at least 200,000 distinct states in total.
+//! Checks every order of events within the bounds of each configuration, at least 200,000 distinct
+//! states in total.
 //!
-//! `KCTL_MODEL_STATES=5000000` checks more states. `KCTL_MODEL_ONLY="abort, late"` checks only that configuration.
+//! `KCTL_MODEL_STATES=5000000` checks more states. `KCTL_MODEL_ONLY="abort, late"` checks only that
+//! configuration.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -12,7 +14,8 @@ use kctl_model::scenario;
 
 /// Minimum number of distinct states in total.
 const MIN_STATES: usize = 200_000;
-/// How many states the checker counts for each distinct one, because it meets most of them repeatedly.
+/// How many states the checker counts for each distinct one, because it meets most of them
+/// repeatedly.
 const VISITS_PER_STATE: usize = 6;
 
 /// Prints the statistics of a run. Fails if it violated an invariant or missed a goal.

@@ -1,5 +1,6 @@
-//! `history FILE`: checks whether a history of concurrent clients is linearizable. Exits with 0 if it is, 1 if it is
-//! not, and 2 if the file is no valid history. `kctl_tests::history::parse` documents the format.
+//! `history FILE`: checks whether a history of concurrent clients is linearizable. Exits with 0 if
+//! it is, 1 if it is not, and 2 if the file is no valid history. `kctl_tests::history::parse`
+//! documents the format.
 
 use std::process::ExitCode;
 

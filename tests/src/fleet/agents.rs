@@ -97,7 +97,8 @@ pub struct ExpectedRelease {
     digest: Digest,
     download: Download,
     acknowledgements: Mutex<Acknowledgements>,
-    /// When the first agent was told to take the next step, which starts once all agents have the release.
+    /// When the first agent was told to take the next step, which starts once all agents have the
+    /// release.
     barrier_passed_at: Mutex<Option<Instant>>,
 }
 
@@ -213,7 +214,8 @@ impl Agents {
         }
     }
 
-    /// Waits until each agent has a session. An agent that found the leader too busy has it through a follower.
+    /// Waits until each agent has a session. An agent that found the leader too busy has it through
+    /// a follower.
     pub async fn wait_until_connected(&self) {
         self.wait_until_connected_to(|_| true).await;
     }
@@ -298,7 +300,8 @@ impl Agent {
                 forget_after: None,
                 is_supervised: false,
             },
-            // Nothing can be created below this path, so the agents keep no list of members between runs.
+            // Nothing can be created below this path, so the agents keep no list of members between
+            // runs.
             members: Members::open(cluster.urls(), Path::new("/dev/null"), dialer.clone()),
             certificates,
             dialer: dialer.clone(),
@@ -344,7 +347,8 @@ impl Agent {
         }
     }
 
-    /// Reports the spec as done. `last_acknowledged` keeps the agent from acknowledging a release twice.
+    /// Reports the spec as done. `last_acknowledged` keeps the agent from acknowledging a release
+    /// twice.
     async fn handle_spec(
         &self,
         spec: NodeSpec,

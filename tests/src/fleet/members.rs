@@ -103,7 +103,8 @@ impl Members {
         ))
     }
 
-    /// Gets `path` as the administrator from the encrypted member with this gRPC URL, and returns the body.
+    /// Gets `path` as the administrator from the encrypted member with this gRPC URL, and returns
+    /// the body.
     pub async fn open(&self, url: &str, path: &str) -> BufReader<Io> {
         let (dialer, _) = load_admin_credentials(&self.dir).unwrap();
         let http_url = format!("{}{path}", self.running[url].http_url);
@@ -119,7 +120,8 @@ impl Members {
         body
     }
 
-    /// Writes a context for kctl, and tells a person how to get to the dashboard of the encrypted member with this gRPC URL.
+    /// Writes a context for kctl, and tells a person how to get to the dashboard of the encrypted
+    /// member with this gRPC URL.
     pub fn prepare_login(&self, url: &str) -> String {
         let config = self.dir.join("kctl.toml");
         let credentials = self.access.as_ref().unwrap().context_toml();

@@ -21,8 +21,8 @@ pub enum Call {
     Read { node: NodeId },
     /// Registers a release of a plugin.
     Release { plugin: PluginName },
-    /// Starts an operation, which locks the plugin (`PLUGIN_BUSY` for others). A repeated request is accepted and
-    /// changes nothing.
+    /// Starts an operation, which locks the plugin (`PLUGIN_BUSY` for others). A repeated request
+    /// is accepted and changes nothing.
     Start {
         operation: String,
         plugin: PluginName,
@@ -99,8 +99,8 @@ impl Call {
             proposed_at: Timestamp(1),
         };
         let result = to_call_result(&apply(state, stamp, command));
-        // The audit log depends on the order of the calls. Without it, states that are otherwise equal compare as
-        // equal.
+        // The audit log depends on the order of the calls. Without it, states that are otherwise
+        // equal compare as equal.
         state.audit = Audit::default();
         result
     }

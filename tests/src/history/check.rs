@@ -1,5 +1,5 @@
-//! Searches for a sequential order of the calls that gives the observed results: Wing and Gong's algorithm, with Lowe's
-//! cache of visited states.
+//! Searches for a sequential order of the calls that gives the observed results: Wing and Gong's
+//! algorithm, with Lowe's cache of visited states.
 //!
 //! 1. Pair the begin of each call with its end, which gives a [`Span`].
 //! 2. Search depth first. Append a call that can come next, run it on a copy of the state, and go
@@ -65,7 +65,8 @@ impl Span {
 /// Decides whether the history is linearizable.
 ///
 /// # Errors
-/// If no clients can have produced the history: an end without a begin, or two calls of a process at once.
+/// If no clients can have produced the history: an end without a begin, or two calls of a process
+/// at once.
 pub fn check(history: &[Event]) -> Result<Verdict, String> {
     let spans = pair_events(history)?;
     let mut search = Search {
@@ -208,8 +209,8 @@ impl Search<'_> {
         Some(order)
     }
 
-    /// The calls that can come next: those that began before any remaining call ended. The likeliest
-    /// is last.
+    /// The calls that can come next: those that began before any remaining call ended. The
+    /// likeliest is last.
     fn candidates(&self, ordered_calls: &HashSet<usize>) -> Vec<usize> {
         let remaining_calls = (0..self.spans.len()).filter(|index| !ordered_calls.contains(index));
         let first_end = remaining_calls
@@ -220,7 +221,8 @@ impl Search<'_> {
         let mut candidates: Vec<_> = remaining_calls
             .take_while(|index| self.spans[*index].begin < first_end)
             .collect();
-        // A call that ended early probably took effect early; one without an end probably had no effect.
+        // A call that ended early probably took effect early; one without an end probably had no
+        // effect.
         candidates.sort_by_key(|index| std::cmp::Reverse(self.spans[*index].end_line()));
         candidates
     }

@@ -1,4 +1,5 @@
-//! The text format of a history: one JSON object a line, in the order in which the events were observed.
+//! The text format of a history: one JSON object a line, in the order in which the events were
+//! observed.
 //!
 //! ```text
 //! {"process": 0, "type": "invoke", "f": "register", "value": {"node": "n1", "boot": 3}}
@@ -6,8 +7,9 @@
 //! {"process": 0, "type": "ok", "told": "accepted"}
 //! {"process": 1, "type": "ok", "told": 3}
 //! ```
-//! `ok` has the result, `fail` means that the call had no effect, `info` that this is unknown. A process has one call
-//! at a time, and none after an `info`. A call without an end counts as `info`.
+//! `ok` has the result, `fail` means that the call had no effect, `info` that this is unknown. A
+//! process has one call at a time, and none after an `info`. A call without an end counts as
+//! `info`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

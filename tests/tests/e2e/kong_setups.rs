@@ -1,5 +1,5 @@
-//! Installs, upgrades and removals on nodes with different setups: without an Admin API, a database or a kong.conf.
-//! Also plugins with database tables.
+//! Installs, upgrades and removals on nodes with different setups: without an Admin API, a database
+//! or a kong.conf. Also plugins with database tables.
 
 mod distribution;
 pub mod hybrid;
@@ -38,7 +38,8 @@ fn a_node_without_an_admin_api_works_with_the_others() {
     assert_eq!(cluster.sighup_count(&proxy), reloads + 1);
 }
 
-/// Writes the node's declarative file with one route. `plugins` is the YAML of that route's plugins.
+/// Writes the node's declarative file with one route. `plugins` is the YAML of that route's
+/// plugins.
 fn write_declarative_file(node: &Value, plugins: &str) {
     let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
     let routes = format!("  routes:\n  - name: r\n    paths: [/r]\n{plugins}");

@@ -1,4 +1,5 @@
-//! The tests that run real processes. They are one executable, because each would link the whole product again.
+//! The tests that run real processes. They are one executable, because each would link the whole
+//! product again.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

@@ -360,7 +360,8 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
     });
 }
 
-/// All nodes of a database share their plugin configurations. A node without the plugin could not restart.
+/// All nodes of a database share their plugin configurations. A node without the plugin could not
+/// restart.
 #[test]
 fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     let cluster = Cluster::start(1, 3);

@@ -45,7 +45,8 @@ fn count_nodes_with(cluster: &Cluster, plugin: &str) -> usize {
     cluster.loaded_versions(plugin).iter().flatten().count()
 }
 
-/// Makes [`plugins::broken_on_poisoned_node`] fail on this node, until the returned file is deleted.
+/// Makes [`plugins::broken_on_poisoned_node`] fail on this node, until the returned file is
+/// deleted.
 fn poison(cluster: &Cluster, node: &str) -> PathBuf {
     let path = Path::new(cluster.node(node)["prefix"].as_str().unwrap()).join("poison");
     std::fs::write(&path, "").unwrap();
@@ -357,8 +358,8 @@ fn excuse_a_node_from_a_removal(cluster: &Cluster) {
     assert_eq!(cluster.wait_until_ended(&id)["partial"], true);
     assert_eq!(count_nodes_with(cluster, "calm"), 1);
 
-    // Meanwhile the plugin is configured through the node that still has it. kctl reports this until the entity is
-    // deleted.
+    // Meanwhile the plugin is configured through the node that still has it. kctl reports this
+    // until the entity is deleted.
     let is_entity_reported = || {
         let nodes = cluster.json(&["node", "list"]).to_string();
         assert!(nodes.contains("LEFT_OVER"), "{nodes}");

@@ -115,7 +115,8 @@ pub struct Process {
     pub status: Option<NodeStatus>,
     /// The status that was sent last.
     pub sent_status: Option<NodeStatus>,
-    /// What was observed for the last status, and whether anything else in the status has changed since.
+    /// What was observed for the last status, and whether anything else in the status has changed
+    /// since.
     last_observation: Option<NodeObservation>,
     is_status_stale: bool,
 }

@@ -17,7 +17,8 @@ use kctl_shared::time::Timestamp;
 use super::agent::{AgentEvent, Environment, Process};
 use super::machine::Machine;
 
-/// The agent begins no request if the lease ends sooner than this, because the request could outlast it.
+/// The agent begins no request if the lease ends sooner than this, because the request could
+/// outlast it.
 pub const LEASE_MARGIN_MS: u64 = 3_000;
 pub const SCAN_EVERY_MS: u64 = 1_000;
 

@@ -1,7 +1,8 @@
 //! The first phase of a schedule: random events, some of them faults.
 //!
-//! [`World::random_event`] draws one event. The width of its range in the `match` is its weight. Adding or
-//! reordering a random draw changes every schedule, including those of the recorded seeds.
+//! [`World::random_event`] draws one event. The width of its range in the `match` is its weight.
+//! Adding or reordering a random draw changes every schedule, including those of the recorded
+//! seeds.
 
 use kctl_control_plane::state::operation::{Operation, OperationKind};
 use kctl_shared::name::NodeId;
@@ -364,7 +365,8 @@ impl World {
         self.count("release broken on a node");
     }
 
-    /// Creates an entity through a node that has loaded the plugin, preferably of a plugin that is being removed.
+    /// Creates an entity through a node that has loaded the plugin, preferably of a plugin that is
+    /// being removed.
     fn create_entity(&mut self) {
         let being_removed = self
             .cluster

@@ -1,14 +1,15 @@
 //! Checks the invariants of ephemeral nodes. The checks keep their own record of accepted commands,
 //! and do not trust what operations remember.
 //!
-//! - **Proof** No wave of an install passes unless a node that is still there has proved the release. While nodes wait in
-//!   later waves, that node belongs to the wave itself.
+//! - **Proof** No wave of an install passes unless a node that is still there has proved the
+//!   release. While nodes wait in later waves, that node belongs to the wave itself.
 //! - **Named** An operation that succeeds names every silent node that it has not reached.
-//! - **Goodbye** A goodbye, or a decision about silence, removes no later start and no other installation.
+//! - **Goodbye** A goodbye, or a decision about silence, removes no later start and no other
+//!   installation.
 //! - **Task** An agent that takes over a name gets no task while the former agent may work on one.
 //!
-//! `recovery.rs` checks that operations end without a person who attests or approves, and that a node which returns has exactly
-//! the group's plugins.
+//! `recovery.rs` checks that operations end without a person who attests or approves, and that a
+//! node which returns has exactly the group's plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 

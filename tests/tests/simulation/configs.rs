@@ -1,10 +1,12 @@
 //! Simulates the plugin configurations that kctl manages.
 //!
-//! A user's change makes a new *revision*, which names a complete *set* of configurations. One agent
-//! brings it into Kong in *rounds*: it compares, lets the leader confirm its grant, makes one write
-//! in each step, and reports. Meanwhile, other people change Kong directly. The invariants are:
+//! A user's change makes a new *revision*, which names a complete *set* of configurations. One
+//! agent brings it into Kong in *rounds*: it compares, lets the leader confirm its grant, makes one
+//! write in each step, and reports. Meanwhile, other people change Kong directly. The invariants
+//! are:
 //!
-//! - **C1** A node does not write for an older grant after another node has written for a newer one.
+//! - **C1** A node does not write for an older grant after another node has written for a newer
+//!   one.
 //! - **C2** What others change stays, unless the group heals it or a later revision changes it too.
 //! - **C3** A revision counts as applied only when Kong has it.
 

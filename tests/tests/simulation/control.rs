@@ -1,8 +1,9 @@
-//! The simulated control plane: one log, a leader, members that apply the log at their own pace, and former leaders that still
-//! believe that they lead.
+//! The simulated control plane: one log, a leader, members that apply the log at their own pace,
+//! and former leaders that still believe that they lead.
 //!
-//! Consensus is openraft's and is tested elsewhere. Here the log always works, but entries can arrive late, from a
-//! former leader, or based on an outdated state. This is harsher than Raft allows.
+//! Consensus is openraft's and is tested elsewhere. Here the log always works, but entries can
+//! arrive late, from a former leader, or based on an outdated state. This is harsher than Raft
+//! allows.
 
 use std::collections::BTreeMap;
 
@@ -226,7 +227,8 @@ impl Member {
         )
     }
 
-    /// Rejects an agent that the cluster does not accept, and returns why. It then waits for approval.
+    /// Rejects an agent that the cluster does not accept, and returns why. It then waits for
+    /// approval.
     pub fn reject_if_unknown(
         &self,
         sender: &AgentIdentity,
@@ -254,7 +256,8 @@ impl Member {
         }
     }
 
-    /// The registration that must be committed before a report of this agent counts, if one is needed.
+    /// The registration that must be committed before a report of this agent counts, if one is
+    /// needed.
     pub fn registration(&self, sender: &AgentIdentity, status: &NodeStatus) -> Option<Command> {
         plan_registration(
             &self.state,

@@ -8,13 +8,14 @@
 //! - I9: an abort re-creates the entities.
 //! - A removal's Admin API fence, unload barrier and purge barrier.
 //!
-//! [`agent_events`] checks what agents do. `node_lifecycle.rs` has the invariants of nodes that are held,
-//! leave or return, and `churn.rs` those of ephemeral nodes.
+//! [`agent_events`] checks what agents do. `node_lifecycle.rs` has the invariants of nodes that are
+//! held, leave or return, and `churn.rs` those of ephemeral nodes.
 //!
 //! Not checked here: I4 is about consensus (`control-plane/tests/raft_cluster.rs`), I13 is in
 //! `control-plane/core/tests/core`, I5 is about migrations, and I11 about edits of kong.conf
-//! (`node-agent/conf-editor/tests/kong_conf.rs`, `tests/tests/e2e/faults/crash_points.rs`). I3 and I12 are about hashes and incomplete
-//! files; here files are always complete or absent, and Kong rejects a list with missing files.
+//! (`node-agent/conf-editor/tests/kong_conf.rs`, `tests/tests/e2e/faults/crash_points.rs`). I3 and
+//! I12 are about hashes and incomplete files; here files are always complete or absent, and Kong
+//! rejects a list with missing files.
 
 mod agent_events;
 
@@ -82,7 +83,8 @@ pub struct Checker {
     last_admin_drop: BTreeMap<PluginName, u64>,
     /// When a scan last found no entity of each plugin.
     last_empty_scan: BTreeMap<PluginName, u64>,
-    /// Nodes with a known Admin API when the operation was requested. The order of its steps depends on them.
+    /// Nodes with a known Admin API when the operation was requested. The order of its steps
+    /// depends on them.
     pub admin_nodes: BTreeMap<OperationId, BTreeSet<NodeId>>,
 }
 
@@ -154,7 +156,8 @@ impl Checker {
         self.fences.remove(nonce);
     }
 
-    /// Checks a command that was accepted. `snapshot` has the state after it, and the nodes at that moment.
+    /// Checks a command that was accepted. `snapshot` has the state after it, and the nodes at that
+    /// moment.
     pub fn check_command(&mut self, command: &Command, snapshot: &Snapshot<'_>) -> CheckResult {
         if let Some(violation) = invariants::check(snapshot.cluster).first() {
             return Err(Violation::new(
@@ -163,7 +166,8 @@ impl Checker {
             ));
         }
         if let Some(newcomer) = self.node_lifecycle.newcomer(command) {
-            // The node joins at the current steps, whatever was known of a former node with its name.
+            // The node joins at the current steps, whatever was known of a former node with its
+            // name.
             for nodes in self.admin_nodes.values_mut() {
                 nodes.remove(newcomer);
             }

@@ -1,5 +1,5 @@
-//! A simulated node without its agent: its files, Kong's written and prepared configurations, and the
-//! plugins of its workers.
+//! A simulated node without its agent: its files, Kong's written and prepared configurations, and
+//! the plugins of its workers.
 //!
 //! Kong loads a plugin if the configuration lists it and its link directory leads to stored files.
 //! Like a real Kong, it rejects a configuration without a plugin that still has entities.
@@ -57,10 +57,11 @@ pub struct Machine {
     pub link_dirs: BTreeMap<PathBuf, BTreeMap<PluginName, Placement>>,
     /// Releases that do not load on this node.
     pub broken: BTreeSet<Digest>,
-    /// The machine was reinstalled or set back to an older state, and the cluster has not accepted it since.
+    /// The machine was reinstalled or set back to an older state, and the cluster has not accepted
+    /// it since.
     pub is_unaccepted: bool,
-    /// It may have plugins that were removed from the other nodes while it was out of the cluster, or that an older
-    /// state brought back.
+    /// It may have plugins that were removed from the other nodes while it was out of the cluster,
+    /// or that an older state brought back.
     pub may_have_stale_plugins: bool,
     /// Its agent has commands that take it out of a load balancer.
     pub drains: bool,
@@ -172,7 +173,8 @@ impl Machine {
         }
     }
 
-    /// The agent's verification: the loaded, the prepared and the written configuration all match `wanted`.
+    /// The agent's verification: the loaded, the prepared and the written configuration all match
+    /// `wanted`.
     pub fn matches(&self, wanted: &WantedPlugins) -> bool {
         self.is_up
             && self.conf == self.prepared

@@ -1,11 +1,12 @@
-//! Simulates the whole product: the functions of the real executables, in a world that loses, repeats, reorders and
-//! delays messages, kills processes and replaces leaders. One seed gives one run.
+//! Simulates the whole product: the functions of the real executables, in a world that loses,
+//! repeats, reorders and delays messages, kills processes and replaces leaders. One seed gives one
+//! run.
 //!
 //! A run, or *schedule*, has a phase of random events and faults ([`chaos`]), and then one in which
 //! the cluster must recover ([`recovery`]). [`invariants`] checks every event of both.
 //!
-//! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets the number of seeds,
-//! and `KCTL_SIM_FROM=N` the first one.
+//! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets
+//! the number of seeds, and `KCTL_SIM_FROM=N` the first one.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -52,7 +53,8 @@ const REGRESSION_SEEDS: [u64; 20] = [
     3_799, 7_536, 10_070, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355,
     221_142, 237_865, 239_135, 241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
 ];
-/// The test stops after so many seeds with a violation. It does not stop at the first, so that a long run reports more.
+/// The test stops after so many seeds with a violation. It does not stop at the first, so that a
+/// long run reports more.
 const MAX_FAILURES: usize = 10;
 /// A long run prints its progress after every so many schedules.
 const PROGRESS_INTERVAL: usize = 50_000;

@@ -1,7 +1,8 @@
 //! Simulates maintenance: operators hold, decommission and approve nodes, and machines are lost,
 //! reinstalled or restored from an image.
 //!
-//! To *attest* is to decommission a node by declaring that it is gone, without waiting for its agent.
+//! To *attest* is to decommission a node by declaring that it is gone, without waiting for its
+//! agent.
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::Command;
@@ -24,7 +25,8 @@ impl World {
     /// Gives a random command for a node or the group, or changes a machine.
     pub fn random_maintenance(&mut self, member: usize) -> Result<(), Violation> {
         let id = self.random_node();
-        // Only few restored machines reveal this bug, so the search for it makes and restores images all the time.
+        // Only few restored machines reveal this bug, so the search for it makes and restores
+        // images all the time.
         let choices = if Mutant::OldStateAccepted.is_planted() {
             11..13
         } else {
@@ -268,8 +270,8 @@ impl World {
 
     /// Restores the machine from its image.
     fn restore_image(&mut self, id: &NodeId) {
-        // A leaving node without plugins may already have reported that. Then it is forgotten for a good reason,
-        // whatever happens to its disk.
+        // A leaving node without plugins may already have reported that. Then it is forgotten for a
+        // good reason, whatever happens to its disk.
         if self.is_leaving(id) && self.nodes[id].machine.is_empty() {
             return;
         }
@@ -291,8 +293,8 @@ impl World {
         self.count("agent set back");
     }
 
-    /// Drops all messages of the machine, and all proposals that are based on them. Restoring a machine takes longer
-    /// than an election, so by then no former leader believes that it leads.
+    /// Drops all messages of the machine, and all proposals that are based on them. Restoring a
+    /// machine takes longer than an election, so by then no former leader believes that it leads.
     fn cut_off(&mut self, id: &NodeId) {
         let streams: Vec<_> = self
             .streams
@@ -405,8 +407,8 @@ impl World {
             .any(|(name, plugin)| ledger.attempts.failure(name, plugin.grant).is_some())
     }
 
-    /// Whether the node has plugins that were removed while it was away. They are in no spec, so its
-    /// agent never deletes them.
+    /// Whether the node has plugins that were removed while it was away. They are in no spec, so
+    /// its agent never deletes them.
     fn has_stale_plugins(&self, id: &NodeId) -> bool {
         let machine = &self.nodes[id].machine;
         if !machine.may_have_stale_plugins || !self.cluster.nodes.contains_key(id) {

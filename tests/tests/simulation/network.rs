@@ -1,5 +1,5 @@
-//! Messages between agents and members. Within a stream they stay in order, but the stream can break anywhere. Across
-//! streams they can be late, repeated and reordered.
+//! Messages between agents and members. Within a stream they stay in order, but the stream can
+//! break anywhere. Across streams they can be late, repeated and reordered.
 
 use std::collections::VecDeque;
 
@@ -164,8 +164,8 @@ impl World {
         let sender = stream.sender.clone();
         let node = self.nodes.get(&sender.node);
         let is_current_stream = node.is_some_and(|node| node.has_session(session));
-        // Only the current leader can judge an agent without a spec, because such an agent follows no generation to
-        // compare.
+        // Only the current leader can judge an agent without a spec, because such an agent follows
+        // no generation to compare.
         let needs_leader =
             node.is_some_and(|n| n.machine.is_unaccepted || n.agent.ledger.spec.is_none());
         if !is_current_stream {

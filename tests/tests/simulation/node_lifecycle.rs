@@ -1,11 +1,13 @@
 //! Checks the invariants of nodes that are held, leave, have left, or are not accepted.
 //!
-//! A node keeps its name when it is reinstalled, so the checks identify an *installation* by its nonce.
+//! A node keeps its name when it is reinstalled, so the checks identify an *installation* by its
+//! nonce.
 //!
-//! - **Held** No operation dispatches a held node or any node of a held group. The agent of a held node begins nothing.
-//! - **Left** (part of I15) A node that leaves or has left is never dispatched, and nothing waits for it
-//!   (`state::invariants`, like I6). A node that was forgotten after it proved to be empty has nothing of kctl's and
-//!   gets nothing. A node that has left receives no later decision.
+//! - **Held** No operation dispatches a held node or any node of a held group. The agent of a held
+//!   node begins nothing.
+//! - **Left** (part of I15) A node that leaves or has left is never dispatched, and nothing waits
+//!   for it (`state::invariants`, like I6). A node that was forgotten after it proved to be empty
+//!   has nothing of kctl's and gets nothing. A node that has left receives no later decision.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -171,7 +173,8 @@ impl LifecycleChecker {
         Ok(())
     }
 
-    /// Whether the spec of this generation told the node to leave. An agent follows it until the cancellation reaches it.
+    /// Whether the spec of this generation told the node to leave. An agent follows it until the
+    /// cancellation reaches it.
     pub fn was_leaving(&self, node: &NodeId, generation: u64) -> bool {
         self.cancelled
             .iter()
@@ -216,8 +219,8 @@ impl Snapshot<'_> {
         !machine.is_unaccepted && self.cluster.is_staying(node)
     }
 
-    /// Whether the agent follows the cluster's present decisions: its node is neither leaving nor silent, and its spec is newer than its
-    /// acceptance.
+    /// Whether the agent follows the cluster's present decisions: its node is neither leaving nor
+    /// silent, and its spec is newer than its acceptance.
     pub fn is_member(&self, node: &NodeId, generation: u64) -> bool {
         let record = self.cluster.nodes.get(node);
         record.is_some_and(|r| r.is_staying() && r.since.index <= generation)

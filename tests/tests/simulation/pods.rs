@@ -102,7 +102,8 @@ impl Node {
         }
     }
 
-    /// What the agent of a pod tells a member, including the plugins that it has or is about to fetch.
+    /// What the agent of a pod tells a member, including the plugins that it has or is about to
+    /// fetch.
     pub fn introduction(&self) -> EphemeralAgent {
         let specs = self
             .agent
@@ -433,7 +434,8 @@ impl World {
     }
 }
 
-/// Checks that a new pod boots with the spec that its arrival would give it, although that is computed from an excerpt of the state.
+/// Checks that a new pod boots with the spec that its arrival would give it, although that is
+/// computed from an excerpt of the state.
 fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, offered: &NodeSpec) {
     if state
         .nodes

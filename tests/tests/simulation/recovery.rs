@@ -15,7 +15,8 @@ use super::control::group;
 use super::invariants::Violation;
 use super::world::World;
 
-/// More rounds than any recovery needs: pauses, retries, leases and grace periods are all below 40 s.
+/// More rounds than any recovery needs: pauses, retries, leases and grace periods are all below 40
+/// s.
 const MAX_ROUNDS: usize = 1_200;
 /// Rounds between two times that the operator deletes entities which block progress.
 const CLEANUP_INTERVAL: usize = 100;
@@ -191,7 +192,8 @@ impl World {
             .is_some_and(|s| s.plugins == node_spec(&self.cluster, id).plugins)
     }
 
-    /// Lets all agents and members do their work and receive their messages. Returns whether there was any work.
+    /// Lets all agents and members do their work and receive their messages. Returns whether there
+    /// was any work.
     pub fn run_round(&mut self) -> Result<bool, Violation> {
         self.now = self.now.plus_ms(ROUND_MS);
         self.events += 1;
@@ -222,8 +224,8 @@ impl World {
                     node.machine.start(&used);
                 }
                 if !node.machine.is_up && node.session.is_some() && !node.machine.is_unaccepted {
-                    // A Kong in a group with entities cannot start without their plugins. A rejected agent does not
-                    // learn which these are.
+                    // A Kong in a group with entities cannot start without their plugins. A
+                    // rejected agent does not learn which these are.
                     node.pass_boot_gate(&node_spec(&self.cluster, id));
                     node.machine.start(&used);
                 }
@@ -311,8 +313,8 @@ impl World {
         ))
     }
 
-    /// Deletes entities of plugins that some node does not run, because such a node accepts no change. It could not
-    /// load the plugin when it joined, or the plugin was not installed on it.
+    /// Deletes entities of plugins that some node does not run, because such a node accepts no
+    /// change. It could not load the plugin when it joined, or the plugin was not installed on it.
     fn delete_entities_of_missing_plugins(&mut self) {
         let mut plugins = plugins_in_use(&self.entities);
         plugins.retain(|plugin| {

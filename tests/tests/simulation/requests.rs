@@ -1,5 +1,6 @@
 //! Turns the requests of simulated users into commands, as the API does. Each function works on the
-//! state that one member knows, which may be out of date, and returns `None` for an impossible request.
+//! state that one member knows, which may be out of date, and returns `None` for an impossible
+//! request.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ pub fn digest(plugin: &PluginName, version: u32) -> Digest {
     Digest::of(format!("{plugin} {version}").as_bytes())
 }
 
-/// Registers a release and installs it on all nodes. Returns `None` if they have it or another operation runs.
+/// Registers a release and installs it on all nodes. Returns `None` if they have it or another
+/// operation runs.
 pub fn install(
     state: &ClusterState,
     plugin: &PluginName,

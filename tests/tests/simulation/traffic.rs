@@ -98,7 +98,8 @@ impl Clients {
         );
     }
 
-    /// The agent's report, with a watch since the last reload for each plugin that the spec watches.
+    /// The agent's report, with a watch since the last reload for each plugin that the spec
+    /// watches.
     fn report(&self, now: Timestamp, spec: Option<&NodeSpec>) -> TrafficReport {
         let history = self.timeline.ending_at(now);
         let reloaded_at = history.reloads().next().unwrap_or(now);
@@ -179,7 +180,8 @@ impl World {
         Ok(())
     }
 
-    /// The harmful release takes the last reload that the limit on old workers allows, and no old worker ends.
+    /// The harmful release takes the last reload that the limit on old workers allows, and no old
+    /// worker ends.
     fn roll_back_beside_websockets(&mut self) -> Result<(), Violation> {
         for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
             machine.has_websockets = true;

@@ -1,4 +1,5 @@
-//! What users do in the simulation: they request operations, abort them, and delete entities by hand.
+//! What users do in the simulation: they request operations, abort them, and delete entities by
+//! hand.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ impl World {
         }
     }
 
-    /// Sends a random request to this member. Returns the operation's id, if the request was possible.
+    /// Sends a random request to this member. Returns the operation's id, if the request was
+    /// possible.
     pub fn request(&mut self, member: usize) -> Option<OperationId> {
         let options = self.random_options(member);
         let plugin = plugin(self.rng.random_range(0..PLUGINS.len()));

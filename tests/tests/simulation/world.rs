@@ -467,8 +467,8 @@ impl World {
         let machine = &self.nodes[id].machine;
         for name in (0..PLUGINS.len()).map(plugin) {
             let wanted = spec.plugins.get(&name);
-            // Outside of operations a failure is final for its grant. The node reports it, and the next operation tries
-            // again.
+            // Outside of operations a failure is final for its grant. The node reports it, and the
+            // next operation tries again.
             let ledger = &self.nodes[id].agent.ledger;
             if wanted.is_some_and(|p| {
                 p.operation.is_empty() && ledger.attempts.failure(&name, p.grant).is_some()

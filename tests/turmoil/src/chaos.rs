@@ -1,4 +1,5 @@
-//! Injects random faults into the network, the hosts and the Kongs, and schedules a repair for each.
+//! Injects random faults into the network, the hosts and the Kongs, and schedules a repair for
+//! each.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

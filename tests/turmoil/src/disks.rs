@@ -1,4 +1,5 @@
-//! Members' disks in memory. They survive a crash of the host with all finished writes, and without unfinished ones.
+//! Members' disks in memory. They survive a crash of the host with all finished writes, and without
+//! unfinished ones.
 
 use std::collections::BTreeMap;
 use std::io;

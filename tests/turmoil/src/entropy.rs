@@ -1,7 +1,8 @@
 //! Replaces the operating system's randomness on a simulated thread by numbers from the seed.
 //!
-//! Hash maps, jitter, ids and the runtime's own choices all start with `getrandom`, so the seed decides them all. Our
-//! symbol takes precedence over libc's, also for code that looks it up by name (see `build.rs`).
+//! Hash maps, jitter, ids and the runtime's own choices all start with `getrandom`, so the seed
+//! decides them all. Our symbol takes precedence over libc's, also for code that looks it up by
+//! name (see `build.rs`).
 #![allow(unsafe_code, reason = "a symbol of libc is taken over")]
 
 use std::cell::Cell;
@@ -14,7 +15,8 @@ thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// From now on this thread gets its randomness from the seed. Call this before anything on the thread uses randomness.
+/// From now on this thread gets its randomness from the seed. Call this before anything on the
+/// thread uses randomness.
 pub fn seed_thread(seed: u64) {
     STATE.set(Some(seed));
 }

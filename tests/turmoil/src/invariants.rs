@@ -1,4 +1,5 @@
-//! Invariants that can be checked from outside of the product. Their numbers are those of ARCHITECTURE.md.
+//! Invariants that can be checked from outside of the product. Their numbers are those of
+//! ARCHITECTURE.md.
 //!
 //! | | Checked here |
 //! |---|---|
@@ -10,8 +11,8 @@
 //! | I16 | Kong loads only releases that were requested |
 //!
 //! I4 (acknowledged operations exist), I9 (only entities of plugins that are being removed are
-//! deleted) and convergence are in [`crate::people`] and [`crate::kong`]. The others concern internal
-//! state; see the simulation.
+//! deleted) and convergence are in [`crate::people`] and [`crate::kong`]. The others concern
+//! internal state; see the simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

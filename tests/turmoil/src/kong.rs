@@ -1,5 +1,6 @@
-//! Implements the agent's gateway traits for a simulated Kong. It follows the steps of the real gateway (edit, prepare, reload,
-//! verify, roll back) with pauses, in which the agent's host can crash and Kong can stop.
+//! Implements the agent's gateway traits for a simulated Kong. It follows the steps of the real
+//! gateway (edit, prepare, reload, verify, roll back) with pauses, in which the agent's host can
+//! crash and Kong can stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -56,7 +57,8 @@ impl Kong {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    /// Checks that Kong could reload to `conf`: Kong runs, and `conf` lists every plugin that has entities.
+    /// Checks that Kong could reload to `conf`: Kong runs, and `conf` lists every plugin that has
+    /// entities.
     fn ensure_can_reload(&self, conf: &Conf) -> Result<(), Failure> {
         let mut world = lock(&self.world);
         let in_use = world.in_use();

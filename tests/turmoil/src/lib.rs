@@ -1,11 +1,13 @@
 //! The real members and agents in a simulated network. One seed gives one run, on one thread.
 //!
 //! [`run`] starts three members and three agents on turmoil's hosts. While [`people`] install and
-//! remove plugins, [`chaos`] cuts links, delays messages, crashes hosts and stops Kongs. The [`world`]
-//! records what each Kong runs and what the people asked for, and [`invariants`] checks it after each step.
+//! remove plugins, [`chaos`] cuts links, delays messages, crashes hosts and stops Kongs. The
+//! [`world`] records what each Kong runs and what the people asked for, and [`invariants`] checks
+//! it after each step.
 //!
 //! The product's ports connect it to simulated parts: [`network`], [`disks`], [`kong`], the clock
-//! (`kctl_shared::runtime`) and randomness ([`entropy`]). The agents' files and the artifacts are real files.
+//! (`kctl_shared::runtime`) and randomness ([`entropy`]). The agents' files and the artifacts are
+//! real files.
 
 pub mod chaos;
 pub mod disks;

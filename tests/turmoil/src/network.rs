@@ -1,4 +1,5 @@
-//! Turmoil as the product's network port. Every host listens on all of its addresses, and is dialled by name.
+//! Turmoil as the product's network port. Every host listens on all of its addresses, and is
+//! dialled by name.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -65,7 +65,8 @@ pub struct Node {
     /// The prepared configuration, which the next reload or start loads.
     pub prepared: Conf,
     pub loaded: WorkerSet,
-    /// Workers of former configurations that still serve, and when they end, in milliseconds of the run.
+    /// Workers of former configurations that still serve, and when they end, in milliseconds of the
+    /// run.
     pub old_worker_sets: Vec<(WorkerSet, u64)>,
     /// Names from an edit that was neither verified nor rolled back.
     pub unproven: BTreeSet<PluginName>,
@@ -154,7 +155,8 @@ impl Node {
         })
     }
 
-    /// Reloads Kong. Returns `false` if Kong rejects the new configuration. The old workers end at `until`.
+    /// Reloads Kong. Returns `false` if Kong rejects the new configuration. The old workers end at
+    /// `until`.
     pub fn reload(&mut self, in_use: &BTreeSet<PluginName>, until: u64) -> bool {
         if !self.is_up {
             return false;
@@ -183,7 +185,8 @@ impl Node {
         self.is_up
     }
 
-    /// The agent's verification: the loaded, the prepared and the written configuration all match `wanted`.
+    /// The agent's verification: the loaded, the prepared and the written configuration all match
+    /// `wanted`.
     pub fn is_proven(&self, wanted: &WantedPlugins) -> bool {
         self.is_up
             && self.conf == self.prepared

@@ -72,7 +72,8 @@ impl Person {
         }
     }
 
-    /// Runs until an operation that began after the faults has succeeded and every node has its result.
+    /// Runs until an operation that began after the faults has succeeded and every node has its
+    /// result.
     ///
     /// # Errors
     /// The invariant that was violated.

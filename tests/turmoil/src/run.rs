@@ -1,5 +1,5 @@
-//! One run of a cluster with three members and three nodes: first with faults, then without, until everything has
-//! converged.
+//! One run of a cluster with three members and three nodes: first with faults, then without, until
+//! everything has converged.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

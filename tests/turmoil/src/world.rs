@@ -1,4 +1,5 @@
-//! The world outside of the product in one run: nodes, their shared entities, and the requests of users.
+//! The world outside of the product in one run: nodes, their shared entities, and the requests of
+//! users.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

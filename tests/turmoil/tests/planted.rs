@@ -1,7 +1,8 @@
-//! Plants one bug at a time, and checks that it becomes visible outside of the product within a few runs.
+//! Plants one bug at a time, and checks that it becomes visible outside of the product within a few
+//! runs.
 //!
-//! `KCTL_TURMOIL_MUTANT=name` plants only one. `KCTL_TURMOIL_SEEDS=N` sets the number of seeds within which each must
-//! be caught.
+//! `KCTL_TURMOIL_MUTANT=name` plants only one. `KCTL_TURMOIL_SEEDS=N` sets the number of seeds
+//! within which each must be caught.
 
 #![cfg(debug_assertions)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
@@ -16,8 +17,8 @@ use kctl_turmoil::run::Outcome;
 /// Each bug must be caught within so many seeds; most need only a few.
 const MAX_SEEDS: u64 = 20;
 
-/// Other bugs need orders of events that are too rare here, such as a missed entity or reports from before an agent's
-/// restart. The simulation covers them.
+/// Other bugs need orders of events that are too rare here, such as a missed entity or reports from
+/// before an agent's restart. The simulation covers them.
 const MUTANTS: [Mutant; 3] = [
     Mutant::AppliedCountsAsVerified,
     Mutant::OldWorkersIgnored,

@@ -1,8 +1,10 @@
-//! Runs the executables' own entry points in a simulated network: members and agents are disconnected, delayed, killed
-//! and restarted, while users install, upgrade, configure and remove plugins. One seed gives one run.
+//! Runs the executables' own entry points in a simulated network: members and agents are
+//! disconnected, delayed, killed and restarted, while users install, upgrade, configure and remove
+//! plugins. One seed gives one run.
 //!
-//! `KCTL_TURMOIL_SEED=N` runs only that seed and prints its events; set `KCTL_LOG` to see the product's log.
-//! `KCTL_TURMOIL_SEEDS=N` sets the number of seeds, and `KCTL_TURMOIL_FROM=N` the first one.
+//! `KCTL_TURMOIL_SEED=N` runs only that seed and prints its events; set `KCTL_LOG` to see the
+//! product's log. `KCTL_TURMOIL_SEEDS=N` sets the number of seeds, and `KCTL_TURMOIL_FROM=N` the
+//! first one.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

@@ -1,5 +1,6 @@
-//! Chooses the *applier*: the one node of a group that writes to Kong, under a lease, for a removal or for plugin
-//! configurations. Another takes over only after the lease and a margin have passed, so two nodes never write at once.
+//! Chooses the *applier*: the one node of a group that writes to Kong, under a lease, for a removal
+//! or for plugin configurations. Another takes over only after the lease and a margin have passed,
+//! so two nodes never write at once.
 
 use kctl_shared::name::NodeId;
 use kctl_shared::time::Timestamp;

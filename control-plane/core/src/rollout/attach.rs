@@ -1,9 +1,9 @@
 //! Plans the *attach* step, which re-creates the plugin configurations (*entities*) that a removal
-//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*, does
-//! the work.
+//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*,
+//! does the work.
 //!
-//! The step ends when two complete scans show every recorded entity. Entities that Kong rejects are listed in `refused`
-//! and do not block it.
+//! The step ends when two complete scans show every recorded entity. Entities that Kong rejects are
+//! listed in `refused` and do not block it.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -58,7 +58,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     }
 
-    // Kong has the entities. The step still waits for data planes to load them, and for former appliers to stop.
+    // Kong has the entities. The step still waits for data planes to load them, and for former
+    // appliers to stop.
     if let Some(late) = data_planes::find_lagging(
         round.state,
         round.fleet,
@@ -92,7 +93,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     })
 }
 
-/// A former applier that has not stopped yet. It could re-create entities that people delete after the operation.
+/// A former applier that has not stopped yet. It could re-create entities that people delete after
+/// the operation.
 fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     let applier = round.operation.applier.as_ref()?;
     for (node, replaced_at) in &applier.replaced {
@@ -107,8 +109,8 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     None
 }
 
-/// Whether the agent's report follows a spec that is at least as new as `grant`. A spec with the same content as the
-/// one before is not sent again, so an equal hash counts too.
+/// Whether the agent's report follows a spec that is at least as new as `grant`. A spec with the
+/// same content as the one before is not sent again, so an equal hash counts too.
 fn has_seen_grant(state: &ClusterState, node: &NodeId, status: &NodeStatus, grant: Grant) -> bool {
     status.observed_generation >= grant.index || status.spec_hash == node_spec(state, node).hash()
 }

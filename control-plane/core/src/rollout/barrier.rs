@@ -1,8 +1,9 @@
 //! Decides when a step is over for a node, and when it is over for all.
 //!
-//! A *grant* allows a node to act in a step. The node's *answer* is the status of the plugin that its
-//! agent reports under that grant. An answer that shows what the step requires is a *proof*, and
-//! verifies the node. Anything else fails it, excuses it, or becomes a reason to wait that users see.
+//! A *grant* allows a node to act in a step. The node's *answer* is the status of the plugin that
+//! its agent reports under that grant. An answer that shows what the step requires is a *proof*,
+//! and verifies the node. Anything else fails it, excuses it, or becomes a reason to wait that
+//! users see.
 
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
@@ -85,8 +86,8 @@ fn judge_answer(
     let status = &joined.report?.status;
     let is_kong_running = status.kong.state == KongState::Running;
 
-    // Until the agent has rolled back an unproven reload, it reports the former release, but Kong may
-    // run the new one.
+    // Until the agent has rolled back an unproven reload, it reports the former release, but Kong
+    // may run the new one.
     let is_restoring = step.kind == StepKind::Restore
         && is_kong_running
         && status
@@ -103,8 +104,8 @@ fn judge_answer(
         return Some(Verdict::Verified);
     }
 
-    // A container that is starting or ending is no failure of the release. If it has gone, another one
-    // takes its place.
+    // A container that is starting or ending is no failure of the release. If it has gone, another
+    // one takes its place.
     let may_be_leaving = joined.is_ephemeral() && !is_kong_running && step.kind.reloads();
     if step.kind.must_succeed_everywhere() || may_be_leaving {
         return None;
@@ -124,7 +125,8 @@ fn deadline_failure(waiting: &WaitingOn, deadline_ms: u64) -> Failure {
     Failure::new(Code::NODE_DEADLINE, message)
 }
 
-/// What a node has to prove in a step. It is the same for all nodes of the step, so it is made once.
+/// What a node has to prove in a step. It is the same for all nodes of the step, so it is made
+/// once.
 pub(crate) struct RequiredProof<'a> {
     kind: StepKind,
     release: Option<ReleaseRef>,
@@ -206,8 +208,8 @@ fn is_unloaded(answer: &PluginStatus) -> bool {
     answer.stage < Stage::Enabled && answer.loaded.is_none()
 }
 
-/// Whether none of kctl's files is left. A node that joined with its own plugin of that name keeps it,
-/// and the plugin is reported as found there.
+/// Whether none of kctl's files is left. A node that joined with its own plugin of that name keeps
+/// it, and the plugin is reported as found there.
 fn is_purged(answer: &PluginStatus) -> bool {
     answer.staged.is_empty() && (answer.stage == Stage::Absent || is_foreign(answer))
 }

@@ -1,8 +1,9 @@
-//! Coordinates a *batch*: the operations that one command started for several plugins. They are each
-//! other's *siblings*.
+//! Coordinates a *batch*: the operations that one command started for several plugins. They are
+//! each other's *siblings*.
 //!
-//! They wait for each other before the preflight and before each wave, so that a node starts one scratch Kong and reloads
-//! once for all of them. They take their last step together, and roll back together.
+//! They wait for each other before the preflight and before each wave, so that a node starts one
+//! scratch Kong and reloads once for all of them. They take their last step together, and roll back
+//! together.
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
@@ -37,7 +38,8 @@ pub(crate) fn plan_rollback_with_sibling(round: &PlanningRound<'_>) -> Option<Co
     ))
 }
 
-/// Why an install waits before its last step although all its nodes are done. After that step it cannot roll back.
+/// Why an install waits before its last step although all its nodes are done. After that step it
+/// cannot roll back.
 pub(crate) fn check_siblings_ready(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     if Mutant::BatchInHalves.is_planted() {
         return None;
@@ -59,8 +61,8 @@ pub(super) fn waiting_on_batch(operation: &Operation, message: String) -> Waitin
     }
 }
 
-/// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one that is furthest behind never
-/// waits, so one always moves unless it is paused.
+/// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one
+/// that is furthest behind never waits, so one always moves unless it is paused.
 pub(crate) fn check_siblings_caught_up(
     round: &PlanningRound<'_>,
     step: &Step,
@@ -110,8 +112,8 @@ impl Position {
     }
 }
 
-/// Whether the operation may have to wait in line for its applier. A node works on one entity task at a time, and this
-/// one has a task of another operation too.
+/// Whether the operation may have to wait in line for its applier. A node works on one entity task
+/// at a time, and this one has a task of another operation too.
 fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
     let Some(applier) = &operation.applier else {
         return false;

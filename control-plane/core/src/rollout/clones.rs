@@ -1,8 +1,9 @@
 //! Stops an operation at *clones*: two machines that run under one node id. The report of one says
 //! nothing about the other, so no barrier accepts it.
 //!
-//! Clones share the installation. The leader finds one when a second process of a connected agent asks for a session
-//! (`Inventory::check_clone`). That is soft state: a new leader finds the clone again within seconds.
+//! Clones share the installation. The leader finds one when a second process of a connected agent
+//! asks for a session (`Inventory::check_clone`). That is soft state: a new leader finds the clone
+//! again within seconds.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -42,8 +43,8 @@ pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<Wai
     })
 }
 
-/// Returns the wait for any cloned node of the operation. Each barrier checks this, because a clone may
-/// appear after its node was verified.
+/// Returns the wait for any cloned node of the operation. Each barrier checks this, because a clone
+/// may appear after its node was verified.
 pub(super) fn check_operation(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
     if operation.phase == Phase::RollingBack {

@@ -4,8 +4,8 @@
 //!
 //! 1. `AssignConfigApplier` chooses the *applier*, which writes under a lease. In a group with
 //!    declarative files, every node writes its own file under the applier's grant.
-//! 2. `ConcludeConfigs` records that Kong has the revision. The applier then gets a new grant, so an
-//!    agent with the old one cannot overwrite later changes in Kong.
+//! 2. `ConcludeConfigs` records that Kong has the revision. The applier then gets a new grant, so
+//!    an agent with the old one cannot overwrite later changes in Kong.
 //! 3. `ConcludeWatch` records what the revision did to the traffic.
 //!
 //! After the cluster was restored from a backup, agents only compare.
@@ -86,8 +86,8 @@ fn plan_writing(
     let current = configs.applier.as_ref().map(|(node, _)| {
         // An ephemeral node may be back, with a new lease, just when it is taken for silent.
         let is_silent = state.nodes.get(node).and_then(Node::silent_since).is_some();
-        // An applier that is out of touch may write until its lease has expired. One that reports that its
-        // Kong is down cannot write.
+        // An applier that is out of touch may write until its lease has expired. One that reports
+        // that its Kong is down cannot write.
         let may_be_writing = is_silent || fleet.liveness(node, now) != Liveness::Live;
         CurrentApplier {
             node,
@@ -150,7 +150,8 @@ fn plan_conclusion(
     })
 }
 
-/// The nodes that write the configurations: the applier, or all nodes with a declarative file of their own.
+/// The nodes that write the configurations: the applier, or all nodes with a declarative file of
+/// their own.
 pub(super) fn writers<'a>(
     state: &'a ClusterState,
     group: &'a GroupName,

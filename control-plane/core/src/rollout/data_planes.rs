@@ -25,12 +25,13 @@ pub(crate) struct LaggingPlane<'a> {
 pub(crate) enum WaitUntil {
     /// As long as it serves requests.
     Stopped,
-    /// As long as its node belongs to the cluster: a Kong that is started again loads its last configuration first.
+    /// As long as its node belongs to the cluster: a Kong that is started again loads its last
+    /// configuration first.
     Gone,
 }
 
-/// The first data plane to wait for. One that is not connected to its control plane counts only if an agent runs beside it:
-/// the others cannot be told from machines that no longer exist.
+/// The first data plane to wait for. One that is not connected to its control plane counts only if
+/// an agent runs beside it: the others cannot be told from machines that no longer exist.
 pub(crate) fn find_lagging<'a>(
     state: &'a ClusterState,
     fleet: &'a Fleet,

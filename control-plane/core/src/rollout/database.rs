@@ -1,7 +1,7 @@
 //! Makes an operation wait while Kong cannot reach its database.
 //!
-//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its wave neither passes nor fails, until the
-//! database is back or the node deadline is over.
+//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its wave
+//! neither passes nor fails, until the database is back or the node deadline is over.
 
 use std::collections::{BTreeMap, BTreeSet};
 

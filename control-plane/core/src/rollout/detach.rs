@@ -5,10 +5,11 @@
 //!
 //! 1. the applier scans Kong, and saves the entities that it finds,
 //! 2. the leader records their ids in the log, which allows the applier to delete them, and
-//! 3. the *detach barrier* passes after two complete scans that find nothing, once Kong's workers have
-//!    had time to notice.
+//! 3. the *detach barrier* passes after two complete scans that find nothing, once Kong's workers
+//!    have had time to notice.
 //!
-//! The applier goes on scanning in later steps. If an entity appears again, the removal starts over.
+//! The applier goes on scanning in later steps. If an entity appears again, the removal starts
+//! over.
 //!
 //! `--step` pauses the operation *before* the barrier, because a barrier that was passed days ago
 //! proves nothing.
@@ -35,7 +36,8 @@ const MAX_RESTARTS: usize = 3;
 /// The same for how often further entities may be recorded, over all detach steps.
 const MAX_RERECORDED: u32 = 9;
 
-/// Keeps an applier assigned, and returns the operation to the detach step if an entity appears after that barrier.
+/// Keeps an applier assigned, and returns the operation to the detach step if an entity appears
+/// after that barrier.
 ///
 /// `appliers`: nodes that work on entities for any operation.
 pub(crate) fn plan_entity_work(
@@ -53,7 +55,8 @@ pub(crate) fn plan_entity_work(
         return Some(command);
     }
 
-    // The detach step handles the entities that it finds. Only one that is found later restarts the removal.
+    // The detach step handles the entities that it finds. Only one that is found later restarts the
+    // removal.
     if step.kind == StepKind::Detach || work != EntityWork::Detach {
         return None;
     }
@@ -78,7 +81,8 @@ pub(crate) fn plan_entity_work(
     ))
 }
 
-/// The detach step: records the entities that a scan found, has them deleted, and ends once scans find none.
+/// The detach step: records the entities that a scan found, has them deleted, and ends once scans
+/// find none.
 pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
 
@@ -217,7 +221,8 @@ fn plan_recording(
 fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) -> Option<Command> {
     let operation = round.operation;
 
-    // Workers that poll the datastore may use a deleted entity for a while. If none was deleted, there is no wait.
+    // Workers that poll the datastore may use a deleted entity for a while. If none was deleted,
+    // there is no wait.
     let propagation_ms = if operation.entities.is_empty() {
         0
     } else {
@@ -262,8 +267,9 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
     Some(round.advance_command(summary, None, None))
 }
 
-/// Returns the wait for a scan that began after the last node dropped the plugin, and found no entity.
-/// The applier got a new grant at that moment, so any scan under its current grant is late enough.
+/// Returns the wait for a scan that began after the last node dropped the plugin, and found no
+/// entity. The applier got a new grant at that moment, so any scan under its current grant is late
+/// enough.
 pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> Option<WaitingOn> {
     let task = applier_report(round).map(|(task, _)| task);
     let is_scan_clean = task.is_some_and(|task| task.entities.is_empty() && task.waiting.is_none());
@@ -293,8 +299,9 @@ pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> O
     })
 }
 
-/// Whether the group has only data planes. They run the configuration of another group, which had lost the plugin
-/// before this removal could begin, or that of a control plane for which a person has confirmed this.
+/// Whether the group has only data planes. They run the configuration of another group, which had
+/// lost the plugin before this removal could begin, or that of a control plane for which a person
+/// has confirmed this.
 fn has_only_data_planes(round: &PlanningRound<'_>) -> bool {
     let nodes = round.state.nodes_of(&round.operation.group);
     let mut nodes = nodes
@@ -310,8 +317,9 @@ fn has_only_data_planes(round: &PlanningRound<'_>) -> bool {
         })
 }
 
-/// The applier's answer to its current grant, if it has finished a scan under it. The operation id is compared too: the
-/// node may work for two operations, and one decision may have given both the same grant for a new scan.
+/// The applier's answer to its current grant, if it has finished a scan under it. The operation id
+/// is compared too: the node may work for two operations, and one decision may have given both the
+/// same grant for a new scan.
 pub(crate) fn applier_report<'a>(
     round: &PlanningRound<'a>,
 ) -> Option<(&'a EntityReport, &'a AgentReport)> {
@@ -327,8 +335,8 @@ fn is_reachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     round.state.nodes.contains_key(node) && round.fleet.can_use_admin_api(node, round.now)
 }
 
-/// Whether the node can do the operation's entity work. Entities can be re-created only on a node that has the plugin
-/// enabled.
+/// Whether the node can do the operation's entity work. Entities can be re-created only on a node
+/// that has the plugin enabled.
 fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     if !is_reachable(round, node) {
         return false;
@@ -346,8 +354,8 @@ fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 fn plan_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
     let operation = round.operation;
 
-    // A reachable applier that lacks the plugin has re-created nothing, so its lease does not matter. Before the
-    // step ends, `attach` waits until it knows that it was replaced.
+    // A reachable applier that lacks the plugin has re-created nothing, so its lease does not
+    // matter. Before the step ends, `attach` waits until it knows that it was replaced.
     let current = operation.applier.as_ref().map(|applier| CurrentApplier {
         node: &applier.node,
         may_be_writing: !is_reachable(round, &applier.node),

@@ -22,7 +22,8 @@ use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, find_
 use crate::state::maintenance::known_since;
 use crate::state::model::{ClusterState, Node, NodeFacts, Target};
 
-/// How many nodes may vanish in a wave in addition to `max_failures`. A single loss is often unrelated to the release.
+/// How many nodes may vanish in a wave in addition to `max_failures`. A single loss is often
+/// unrelated to the release.
 const VANISHED_BY_CHANCE: usize = 1;
 
 /// What the leader does with the agent of an ephemeral node that connects.
@@ -32,7 +33,8 @@ pub enum Arrival {
     Known,
     /// The session begins once this is committed.
     New(Box<Command>),
-    /// A person has to approve the agent: the name belongs to a permanent node, or the node was decommissioned.
+    /// A person has to approve the agent: the name belongs to a permanent node, or the node was
+    /// decommissioned.
     Rejected(RejectReason),
     /// The agent that has the name is connected. Both Kongs run, so the node counts as cloned.
     Clone(Fault),
@@ -81,7 +83,8 @@ pub fn decide_arrival(
                 format!("the former agent of node {node} may work until its lease expires");
             return Arrival::Early(Fault::new(Code::NODE_ID_IN_USE, message));
         }
-        // A node whose Kong started with the spec of a lagging member may have plugins that it did not arrive with.
+        // A node whose Kong started with the spec of a lagging member may have plugins that it did
+        // not arrive with.
         (None, Some(record))
             if record.silent_since.is_none()
                 && find_unwanted_plugins(state, node, &agent.group, &agent.plugins).is_empty() =>
@@ -117,8 +120,8 @@ fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
         .any(|applier| applier == node)
 }
 
-/// Excuses the nodes that are lost, and later forgets them. A node is lost only after its lease has expired, and a new leader
-/// starts both times again.
+/// Excuses the nodes that are lost, and later forgets them. A node is lost only after its lease has
+/// expired, and a new leader starts both times again.
 pub(super) fn plan_expiry(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
     state
         .nodes
@@ -181,8 +184,8 @@ pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
     if !churn::has_run_out_of_nodes(state, operation) {
         return None;
     }
-    // The remaining nodes are in no wave any more. Waiting could last for ever, because no new node has
-    // to start while they run.
+    // The remaining nodes are in no wave any more. Waiting could last for ever, because no new node
+    // has to start while they run.
     if state
         .staying_nodes_of(&operation.group)
         .any(|(node, _)| operation.target.includes(node))

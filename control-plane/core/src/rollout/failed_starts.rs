@@ -1,7 +1,8 @@
 //! Remembers, in the leader's memory, the containers whose Kong did not start because of a plugin.
 //!
-//! Such a container is no node, so the leader never learns of its deletion. But its supervisor starts it again, and each start reports.
-//! So a report counts until the next one is overdue, and a new leader needs no copy.
+//! Such a container is no node, so the leader never learns of its deletion. But its supervisor
+//! starts it again, and each start reports. So a report counts until the next one is overdue, and a
+//! new leader needs no copy.
 
 use std::collections::BTreeMap;
 
@@ -40,8 +41,8 @@ struct Series {
 }
 
 impl Series {
-    /// Whether the container should have started again by now. Supervisors double their pause, so the
-    /// next one is about as long as all earlier ones together.
+    /// Whether the container should have started again by now. Supervisors double their pause, so
+    /// the next one is about as long as all earlier ones together.
     fn is_next_start_overdue(&self, now: Timestamp) -> bool {
         let pause_ms = MIN_VALIDITY_MS + self.latest_at.since(self.first_at);
         now.since(self.latest_at) >= pause_ms.min(MAX_VALIDITY_MS)

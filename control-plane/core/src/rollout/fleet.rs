@@ -1,8 +1,8 @@
-//! What the leader knows about the agents: their latest reports, whether they are alive, and which of
-//! them it rejects.
+//! What the leader knows about the agents: their latest reports, whether they are alive, and which
+//! of them it rejects.
 //!
-//! The [`Fleet`] is a pure view of the leader's inventory. It is not replicated, so a new leader starts
-//! with an empty one, and gives the agents a grace period to report.
+//! The [`Fleet`] is a pure view of the leader's inventory. It is not replicated, so a new leader
+//! starts with an empty one, and gives the agents a grace period to report.
 //!
 //! An agent identifies its *installation* by a random `nonce`, and counts its *starts* in `boot`.
 
@@ -31,7 +31,8 @@ pub const SUSPECT_MS: u64 = 10_000;
 pub const LOST_MS: u64 = 15_000;
 /// How long after an election a node that has not reported yet counts as unknown rather than lost.
 pub const GRACE_MS: u64 = 30_000;
-/// A stream that ends this soon after a sign of life was closed by the other side. A cut one times out only after ten seconds.
+/// A stream that ends this soon after a sign of life was closed by the other side. A cut one times
+/// out only after ten seconds.
 const HANG_UP_MS: u64 = 8_000;
 /// How long a person can approve an unregistered agent after its last try.
 const REFUSED_MS: u64 = 3_600_000;
@@ -43,7 +44,8 @@ pub struct Fleet {
     pub leader_since: Timestamp,
     /// Nodes whose agents are rejected until a person approves them.
     pub refused: BTreeMap<NodeId, RejectedAgent>,
-    /// When a second copy of a connected agent last tried to connect, which it does every few seconds.
+    /// When a second copy of a connected agent last tried to connect, which it does every few
+    /// seconds.
     pub clones: BTreeMap<NodeId, Timestamp>,
     pub failed_starts: FailedStarts,
 }
@@ -70,7 +72,8 @@ pub enum RejectReason {
     Installation,
     /// The node was decommissioned.
     Decommissioned,
-    /// The agent's state is older than what its node was verified with, because an old copy was restored.
+    /// The agent's state is older than what its node was verified with, because an old copy was
+    /// restored.
     RolledBack,
 }
 
@@ -119,8 +122,8 @@ pub fn find_reject_reason(
         // The inventory makes the later start win.
         return None;
     }
-    // Generations only grow, so an agent that went back has lost state. What an earlier installation
-    // followed does not count.
+    // Generations only grow, so an agent that went back has lost state. What an earlier
+    // installation followed does not count.
     let has_gone_back = known_generation > generation && known_generation > known.since.index;
     let has_old_state = (has_gone_back || has_outdated_state(state, node, generation))
         && !Mutant::OldStateAccepted.is_planted();
@@ -205,7 +208,8 @@ pub struct AgentBuild {
 }
 
 impl AgentReport {
-    /// The agent's feature level. The builds of 0.1.0 differ only in their reports, so it is unknown until their loop has sent one.
+    /// The agent's feature level. The builds of 0.1.0 differ only in their reports, so it is
+    /// unknown until their loop has sent one.
     pub fn level(&self) -> Option<Level> {
         if self.build.level.is_some() {
             self.build.level
@@ -218,7 +222,8 @@ impl AgentReport {
         }
     }
 
-    /// The last known version of the node's Kong. A status has none while the Admin API does not answer, as during a restart.
+    /// The last known version of the node's Kong. A status has none while the Admin API does not
+    /// answer, as during a restart.
     pub fn kong_version(&self) -> &str {
         self.former_kong_version
             .as_deref()
@@ -258,7 +263,8 @@ pub struct ReportInterner<T = PluginStatuses>(VecDeque<Weak<T>>);
 
 type PluginStatuses = BTreeMap<PluginName, PluginStatus>;
 
-/// How many different reports are kept for comparison; during a rollout, nodes differ in a few ways at once.
+/// How many different reports are kept for comparison; during a rollout, nodes differ in a few ways
+/// at once.
 const MAX_INTERNED_REPORTS: usize = 16;
 
 impl<T: PartialEq> ReportInterner<T> {
@@ -332,8 +338,8 @@ impl Fleet {
                 .is_some_and(|status| status.kong.state == KongState::Running)
     }
 
-    /// Whether a silent ephemeral node has probably ended or not started yet, and is not cut off. A node that has never reported
-    /// to this leader may have stopped while no member answered.
+    /// Whether a silent ephemeral node has probably ended or not started yet, and is not cut off. A
+    /// node that has never reported to this leader may have stopped while no member answered.
     pub fn is_absent(&self, node: &NodeId) -> bool {
         self.reports.get(node).is_none_or(|report| {
             let has_hung_up = report
@@ -359,7 +365,8 @@ impl Fleet {
         self.reports.get(node).map(|report| &report.status)
     }
 
-    /// The node's status of `plugin`, if it answers `grant`. An answer to another grant proves nothing.
+    /// The node's status of `plugin`, if it answers `grant`. An answer to another grant proves
+    /// nothing.
     pub fn answer(
         &self,
         node: &NodeId,
@@ -405,7 +412,8 @@ impl Fleet {
             .retain(|_, last_attempt| now.since(*last_attempt) < LOST_MS);
     }
 
-    /// Whether the node can compare and write plugin configurations now. Agents of older versions cannot.
+    /// Whether the node can compare and write plugin configurations now. Agents of older versions
+    /// cannot.
     pub fn can_write_configs(&self, node: &NodeId, now: Timestamp) -> bool {
         self.can_use_admin_api(node, now)
             && self.status(node).is_some_and(|status| status.configures)

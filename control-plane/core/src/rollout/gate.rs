@@ -1,5 +1,5 @@
-//! The gate between two waves: the wave has to stay healthy for as long as the policy says, and a person may have to
-//! approve.
+//! The gate between two waves: the wave has to stay healthy for as long as the policy says, and a
+//! person may have to approve.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,15 @@ use super::{PlanningRound, WaitingOn, barrier, limits};
 use crate::state::command::Command;
 use crate::state::operation::{NodeStep, Operation, OperationPause, PauseCause, Step, StepKind};
 
-/// How long a Kong may be unready while its wave bakes, for example because it reloads for another plugin. Without a
-/// bake, the node deadline applies.
+/// How long a Kong may be unready while its wave bakes, for example because it reloads for another
+/// plugin. Without a bake, the node deadline applies.
 const UNREADY_MS: u64 = 10_000;
 
 #[expect(clippy::large_enum_variant, reason = "the caller unpacks it at once")]
 pub(crate) enum WaveGate {
     Open,
-    /// Closed, with the command to propose. Without a command, the report says what the operation waits for.
+    /// Closed, with the command to propose. Without a command, the report says what the operation
+    /// waits for.
     Closed(Option<Command>),
 }
 
@@ -49,7 +50,8 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         }
     }
 
-    // Ask for approval last, so that a person promotes only a wave that has passed the checks above.
+    // Ask for approval last, so that a person promotes only a wave that has passed the checks
+    // above.
     if let Some(cause) = operation.required_approval(cursor) {
         return WaveGate::Closed(Some(round.pause_command(cause, None)));
     }

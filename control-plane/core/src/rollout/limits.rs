@@ -1,8 +1,8 @@
-//! Enforces the limits that people set on changes: holds on nodes and groups, and maintenance windows.
-//! Also decides when a decommissioned node has finished leaving.
+//! Enforces the limits that people set on changes: holds on nodes and groups, and maintenance
+//! windows. Also decides when a decommissioned node has finished leaving.
 //!
-//! Holds and windows apply when nodes are dispatched, and before a removal scans for its first entity. A held node's
-//! deadline does not run.
+//! Holds and windows apply when nodes are dispatched, and before a removal scans for its first
+//! entity. A held node's deadline does not run.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -28,7 +28,8 @@ pub(crate) fn format_reason(reason: &str) -> String {
     }
 }
 
-/// Why nothing new may begin in the operation's group, if so. A rescue also continues outside of maintenance windows.
+/// Why nothing new may begin in the operation's group, if so. A rescue also continues outside of
+/// maintenance windows.
 pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
@@ -82,7 +83,8 @@ pub(crate) fn check_node_hold(
     })
 }
 
-/// Forgets a leaving node once kctl's plugins are gone, its Kong is stopped, or its agent has stopped managing the kept plugins.
+/// Forgets a leaving node once kctl's plugins are gone, its Kong is stopped, or its agent has
+/// stopped managing the kept plugins.
 pub(crate) fn plan_forgetting_nodes(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     state
         .nodes
@@ -121,7 +123,8 @@ fn plan_forgetting_node(
     })
 }
 
-/// What would keep the node's Kong from serving or restarting with its plugins once its agent is gone.
+/// What would keep the node's Kong from serving or restarting with its plugins once its agent is
+/// gone.
 pub(crate) fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
     const CODES: [Code; 4] = [
         Code::PUT_BACK_DUE,

@@ -1,7 +1,7 @@
 //! Decides when a node may run `kong migrations finish` for its plugins.
 //!
-//! That second part of a migration deletes what former releases still read. So the leader requests it
-//! (`FinishMigrations`) only when no node of the same database may run another release.
+//! That second part of a migration deletes what former releases still read. So the leader requests
+//! it (`FinishMigrations`) only when no node of the same database may run another release.
 
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
@@ -13,8 +13,9 @@ use super::node_lookup::current_report;
 use crate::state::model::{ClusterState, Node};
 use crate::state::operation::{Operation, StepKind};
 
-/// Whether `node` may finish its migrations: every node of its group and of its database has reported that it runs no
-/// other release of the plugins with tables, and no operation is about to change that.
+/// Whether `node` may finish its migrations: every node of its group and of its database has
+/// reported that it runs no other release of the plugins with tables, and no operation is about to
+/// change that.
 pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) -> bool {
     let Some(record) = state.nodes.get(node) else {
         return false;
@@ -48,8 +49,8 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
     })
 }
 
-/// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet does
-/// not count: it may need these migrations finished before its own can run.
+/// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet
+/// does not count: it may need these migrations finished before its own can run.
 fn can_bring_older_release(operation: &Operation) -> bool {
     operation.allow_downgrade || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
 }
@@ -59,8 +60,8 @@ fn is_on_same_database(node: &Node, other: &Node) -> bool {
     other.group == node.group || (!datastore.is_empty() && other.facts.datastore == *datastore)
 }
 
-/// Whether the node neither should run nor does run another release of `plugin` than `digest`. Only a
-/// live agent can confirm that.
+/// Whether the node neither should run nor does run another release of `plugin` than `digest`. Only
+/// a live agent can confirm that.
 fn has_no_other_release(
     state: &ClusterState,
     fleet: &Fleet,

@@ -1,8 +1,9 @@
-//! Lets an install go on without a node whose Kong is down, once the release is in place for its next start.
+//! Lets an install go on without a node whose Kong is down, once the release is in place for its
+//! next start.
 //!
-//! The release may be the fix for what took Kong down. Waiting would keep it from the later waves, and
-//! the deadline would roll it back. The node counts as excused, so the operation ends as partial. Its
-//! agent proves the release when Kong runs.
+//! The release may be the fix for what took Kong down. Waiting would keep it from the later waves,
+//! and the deadline would roll it back. The node counts as excused, so the operation ends as
+//! partial. Its agent proves the release when Kong runs.
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::PluginStatus;

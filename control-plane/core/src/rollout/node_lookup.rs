@@ -1,7 +1,7 @@
 //! Joins the nodes of a step with their records and reports.
 //!
-//! State, step and reports are ordered by node id, so one walk along all three joins them. With thousands of nodes that
-//! costs a fraction of a lookup for each.
+//! State, step and reports are ordered by node id, so one walk along all three joins them. With
+//! thousands of nodes that costs a fraction of a lookup for each.
 
 use std::cmp::Ordering;
 use std::collections::btree_map;
@@ -44,7 +44,8 @@ impl<'a> JoinedNode<'a> {
     }
 }
 
-/// `report`, if it came from the agent start that is currently registered. Earlier ones prove nothing.
+/// `report`, if it came from the agent start that is currently registered. Earlier ones prove
+/// nothing.
 pub(crate) fn current_report<'a>(
     record: Option<&Node>,
     report: Option<&'a AgentReport>,

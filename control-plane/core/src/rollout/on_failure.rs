@@ -1,4 +1,5 @@
-//! Decides when failures stop an operation, and whether it then pauses or rolls back (`--on-failure`).
+//! Decides when failures stop an operation, and whether it then pauses or rolls back
+//! (`--on-failure`).
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -11,14 +12,16 @@ use crate::state::command::Command;
 use crate::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
 use crate::state::progress::settle_command;
 
-/// Stops the operation if too many nodes failed or vanished, or if no node made progress for too long.
+/// Stops the operation if too many nodes failed or vanished, or if no node made progress for too
+/// long.
 pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if operation.phase != Phase::Progressing {
         return None;
     }
     if let Some(reaction) = operation.reaction_to_failures(step) {
-        // Prefer any cause to a missed deadline: a node may miss it before it knows that the database is why.
+        // Prefer any cause to a missed deadline: a node may miss it before it knows that the
+        // database is why.
         let (node, failure) = step
             .failed_nodes()
             .min_by_key(|(_, failure)| failure.code == Code::NODE_DEADLINE)?;
@@ -60,8 +63,8 @@ pub(super) fn pause_or_roll_back(
     }
 
     let operation = round.operation;
-    // A removal does not roll back for a failed node, nor does an operation whose batch is past the point
-    // of no return. They pause, so that a person looks at the failure.
+    // A removal does not roll back for a failed node, nor does an operation whose batch is past the
+    // point of no return. They pause, so that a person looks at the failure.
     let can_roll_back = operation.kind != OperationKind::Remove
         && batch::sibling_past_return(round.state, operation).is_none();
     if reaction == OnFailure::Pause || !can_roll_back {

@@ -1,7 +1,7 @@
 //! Words which checks the nodes of a preflight step ran.
 //!
-//! This follows the agents' reports and not the policy, because a node may run another check than it
-//! was asked to.
+//! This follows the agents' reports and not the policy, because a node may run another check than
+//! it was asked to.
 
 use kctl_shared::spec::PreflightCheck;
 

@@ -1,7 +1,7 @@
 //! Keeps a single node from delaying a *rescue*: a rollback, an abort, or an undo that ends harm.
 //!
-//! A rescue waits only where it would lose data, keep Kong from starting, or override a person's hold
-//! (I24). So the leader
+//! A rescue waits only where it would lose data, keep Kong from starting, or override a person's
+//! hold (I24). So the leader
 //!
 //! - does not wait long for files to be deleted. By the step `unstage`, new requests get the former
 //!   release, and each agent deletes the files as soon as it can;
@@ -21,7 +21,8 @@ use crate::state::operation::{Intervention, RequestKey, Step, StepKind};
 
 /// How many milliseconds a connected agent gets to delete the files.
 const UNSTAGE_DEADLINE_MS: u64 = 30_000;
-/// The same while old workers may need the files. Most of them end sooner; one with a websocket may run for days.
+/// The same while old workers may need the files. Most of them end sooner; one with a websocket may
+/// run for days.
 const OLD_WORKERS_DEADLINE_MS: u64 = 2_000;
 
 /// Whether the rollback goes on without a node that has not deleted its files yet.
@@ -73,7 +74,8 @@ fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Op
     let is_held = round.state.is_held(node);
     match step.kind {
         StepKind::Unstage if is_held => Some("it is held, and deletes its staged files afterwards"),
-        // The undo of a removal restores configurations. A node without the plugin could not start with them.
+        // The undo of a removal restores configurations. A node without the plugin could not start
+        // with them.
         _ if round.operation.previous.is_none() => None,
         StepKind::Stage | StepKind::Preflight | StepKind::Enable => {
             if is_held {

@@ -1,13 +1,14 @@
-//! Expands an operation into its steps. The leader does this before proposing, so that members of different versions
-//! cannot expand the same request differently.
+//! Expands an operation into its steps. The leader does this before proposing, so that members of
+//! different versions cannot expand the same request differently.
 //!
 //! | Operation        | Steps                               | Steps that take it back  |
 //! |------------------|-------------------------------------|--------------------------|
 //! | Install, upgrade | stage, preflight, enable (in waves) | restore, unstage         |
 //! | Removal          | detach, disable (in waves), purge   | restore (waves), attach  |
 //!
-//! *Stage* puts the files on a node; *unstage* and *purge* delete them. *Detach* deletes the plugin's
-//! configurations in Kong, and *attach* re-creates them. The other steps after the preflight reload Kong.
+//! *Stage* puts the files on a node; *unstage* and *purge* delete them. *Detach* deletes the
+//! plugin's configurations in Kong, and *attach* re-creates them. The other steps after the
+//! preflight reload Kong.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,9 @@ use super::waves;
 use crate::state::model::{ClusterState, Target, has_admin_api};
 use crate::state::operation::{Operation, OperationKind, Step, StepKind, Verdict};
 
-/// Steps of an install: stage and preflight everywhere, then enable in waves. Nodes without an Admin API go first,
-/// because an Admin API must not accept configuration that some node cannot run. Otherwise `nodes` keep their order.
+/// Steps of an install: stage and preflight everywhere, then enable in waves. Nodes without an
+/// Admin API go first, because an Admin API must not accept configuration that some node cannot
+/// run. Otherwise `nodes` keep their order.
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
@@ -61,7 +63,8 @@ pub fn install_after(
     Ok(steps)
 }
 
-/// Steps of a removal: detach once per group, disable in waves (nodes with an Admin API first), purge everywhere.
+/// Steps of a removal: detach once per group, disable in waves (nodes with an Admin API first),
+/// purge everywhere.
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
@@ -95,8 +98,9 @@ pub fn rollback(operation: &Operation) -> Vec<Step> {
     steps
 }
 
-/// Steps that undo an unfinished removal, in reverse order. Nodes that may have dropped the plugin get it back, those
-/// with an Admin API last; then the entities are re-created. Empty if the removal has taken nothing away yet.
+/// Steps that undo an unfinished removal, in reverse order. Nodes that may have dropped the plugin
+/// get it back, those with an Admin API last; then the entities are re-created. Empty if the
+/// removal has taken nothing away yet.
 pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     // A removal that started over names a node in several waves, but restores it only once.
     let mut seen_nodes = BTreeSet::new();
@@ -141,8 +145,9 @@ pub fn abort(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     }
 }
 
-/// Steps of a retry: the interrupted step again, and all that follow it. With `failed_only`, only nodes that failed
-/// start over; otherwise all nodes without a verdict do too. Verified and excused nodes keep their verdict.
+/// Steps of a retry: the interrupted step again, and all that follow it. With `failed_only`, only
+/// nodes that failed start over; otherwise all nodes without a verdict do too. Verified and excused
+/// nodes keep their verdict.
 pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
     let remaining_steps = operation.steps.get(operation.cursor..).unwrap_or_default();
     let fresh_steps = remaining_steps
@@ -166,8 +171,8 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
     steps
 }
 
-/// Steps after an entity appeared behind the detach barrier: the whole removal again. Nodes that have already dropped
-/// the plugin only prove it again; they do not reload.
+/// Steps after an entity appeared behind the detach barrier: the whole removal again. Nodes that
+/// have already dropped the plugin only prove it again; they do not reload.
 pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     let mut nodes: BTreeSet<_> = operation.nodes();
     if operation.target == Target::AllNodes {
@@ -179,7 +184,8 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     }
     let nodes: Vec<_> = nodes.into_iter().collect();
     let waves = operation.policy.waves.clone();
-    // The waves were valid when the operation began; one wave is the fallback that needs no parsing.
+    // The waves were valid when the operation began; one wave is the fallback that needs no
+    // parsing.
     remove(state, &nodes, &waves).unwrap_or_else(|_| {
         vec![
             Step::new(StepKind::Detach, 0, []),
@@ -210,8 +216,8 @@ fn sort_by_admin_api(
     order
 }
 
-/// Nodes of a wave act in any order. So no wave mixes nodes with and without an Admin API: there is a barrier between
-/// the two kinds.
+/// Nodes of a wave act in any order. So no wave mixes nodes with and without an Admin API: there is
+/// a barrier between the two kinds.
 fn build_waves(
     state: &ClusterState,
     kind: StepKind,

@@ -1,7 +1,8 @@
 //! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25).
 //!
-//! Kong's workers take a while to use an entity that was written, and no API tells when they do. So the leader waits for as long
-//! as Kong's settings allow, also for idle nodes: their next request may come at any moment.
+//! Kong's workers take a while to use an entity that was written, and no API tells when they do. So
+//! the leader waits for as long as Kong's settings allow, also for idle nodes: their next request
+//! may come at any moment.
 //!
 //! After its last step, an operation may also be *finishing*: the nodes that write the managed
 //! configurations of its plugin compare them with Kong once more. The operation waits for that, and
@@ -24,11 +25,12 @@ use crate::state::command::Command;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{OperationKind, StepKind};
 
-/// How long an upgrade waits for the comparison. A data plane takes up to 10 seconds to connect again after a reload.
+/// How long an upgrade waits for the comparison. A data plane takes up to 10 seconds to connect
+/// again after a reload.
 const UPGRADE_DEADLINE_MS: u64 = 60_000;
 
-/// Returns the wait until all workers use the entities that were written at `written_at`. The `writer`
-/// node need not poll the database for them.
+/// Returns the wait until all workers use the entities that were written at `written_at`. The
+/// `writer` node need not poll the database for them.
 pub(super) fn check_propagation(
     state: &ClusterState,
     fleet: &Fleet,
@@ -171,7 +173,8 @@ fn find_obstacle(
         return Some(reported_wait.unwrap_or(Failure::new(Code::IN_PROGRESS, message)));
     };
 
-    // Data planes of other groups get the release from another operation, and may reject the configurations until then.
+    // Data planes of other groups get the release from another operation, and may reject the
+    // configurations until then.
     for late in &report.late {
         if let Some(plane) =
             data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
@@ -191,8 +194,8 @@ fn find_obstacle(
         .map(|waiting| Failure::new(waiting.reason, waiting.message))
 }
 
-/// Whether the obstacle may still go away by itself. The operation locks its plugin and can no longer be
-/// aborted, so it waits neither for a person to fix a file, nor without a limit.
+/// Whether the obstacle may still go away by itself. The operation locks its plugin and can no
+/// longer be aborted, so it waits neither for a person to fix a file, nor without a limit.
 fn is_worth_waiting_for(round: &PlanningRound<'_>, obstacle: &Failure) -> bool {
     let operation = round.operation;
     let deadline_ms = if operation.kind == OperationKind::Upgrade {

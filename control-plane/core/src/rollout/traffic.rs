@@ -39,7 +39,8 @@ use super::fleet::Fleet;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Step, StepKind};
 
-/// Whether the node's release of `plugin` throws errors, or the node's clients suffer from a change.
+/// Whether the node's release of `plugin` throws errors, or the node's clients suffer from a
+/// change.
 pub fn is_harmed(
     state: &ClusterState,
     fleet: &Fleet,
@@ -64,8 +65,8 @@ pub fn is_busy(fleet: &Fleet, node: &NodeId) -> bool {
     traffic_report(fleet, node).is_some_and(|report| report.busy)
 }
 
-/// Whether the node may reload at once, beyond the limits on parallel reloads, because the step takes
-/// a harmful release away.
+/// Whether the node may reload at once, beyond the limits on parallel reloads, because the step
+/// takes a harmful release away.
 pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> bool {
     let operation = round.operation;
     if step.kind != StepKind::Restore && !operation.policy.urgent {

@@ -47,8 +47,8 @@ impl Amount {
     }
 }
 
-/// Rejects waves that are surely a mistake: without any node, or smaller than the one before. Counts and percents are
-/// not compared with each other, so the same waves fit groups of any size.
+/// Rejects waves that are surely a mistake: without any node, or smaller than the one before.
+/// Counts and percents are not compared with each other, so the same waves fit groups of any size.
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
@@ -77,8 +77,8 @@ pub fn check(waves: &[String]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Splits `nodes` into waves; each entry of `waves` is the cumulative share reached after it. The last wave always
-/// reaches all nodes; waves that would add no node are left out.
+/// Splits `nodes` into waves; each entry of `waves` is the cumulative share reached after it. The
+/// last wave always reaches all nodes; waves that would add no node are left out.
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.

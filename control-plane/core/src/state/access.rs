@@ -1,15 +1,15 @@
-//! Checks who may use the control plane: the tokens of people and scripts, the tokens with which machines
-//! join, and the authorities that issue certificates.
+//! Checks who may use the control plane: the tokens of people and scripts, the tokens with which
+//! machines join, and the authorities that issue certificates.
 //!
 //! A cluster without encryption has none of this, and every caller may do everything.
 //!
-//! The state has hashes of tokens and the sealed keys of the authorities. It counts joins, so two joins with one use
-//! left give one certificate. The previous authority certifies a new one, so clients that know only the previous one
-//! still accept members.
+//! The state has hashes of tokens and the sealed keys of the authorities. It counts joins, so two
+//! joins with one use left give one certificate. The previous authority certifies a new one, so
+//! clients that know only the previous one still accept members.
 //!
-//! Encrypting a running cluster takes two entries. `Secure` creates the authority, and all machines get certificates
-//! while plain connections still work. `Require` ends that. Addresses in files and in the consensus configuration keep
-//! `http://`; `Keys::always_encrypts` makes them mean TLS.
+//! Encrypting a running cluster takes two entries. `Secure` creates the authority, and all machines
+//! get certificates while plain connections still work. `Require` ends that. Addresses in files and
+//! in the consensus configuration keep `http://`; `Keys::always_encrypts` makes them mean TLS.
 
 mod change;
 mod holders;

@@ -1,12 +1,13 @@
 //! Writes the audit log: a hash chain with one record for each change of the state.
 //!
-//! `apply` *drafts* a command's records before it runs the handler, and appends them if the command is
-//! accepted. So there is no change without a record, and no record without a change. The exception is
-//! *churn*: ephemeral nodes come and go without records, which would push out those of people.
+//! `apply` *drafts* a command's records before it runs the handler, and appends them if the command
+//! is accepted. So there is no change without a record, and no record without a change. The
+//! exception is *churn*: ephemeral nodes come and go without records, which would push out those of
+//! people.
 //!
-//! The state keeps the newest [`KEPT`] records and the head of the chain, so they survive restarts, snapshots and
-//! backups. To keep older records, archive them: `kctl audit -o jsonl` writes them, and `kctl audit verify --file`
-//! proves that an archive is unbroken.
+//! The state keeps the newest [`KEPT`] records and the head of the chain, so they survive restarts,
+//! snapshots and backups. To keep older records, archive them: `kctl audit -o jsonl` writes them,
+//! and `kctl audit verify --file` proves that an archive is unbroken.
 //!
 //! Every member computes the chain itself. So a text here may change only with a new feature level.
 
@@ -63,7 +64,8 @@ impl AuditDraft {
 const MIN_INTERNED_LENGTH: usize = 256;
 
 impl Audit {
-    /// The copy of the same text in an earlier record, if there is one. Lists of all nodes repeat in every operation.
+    /// The copy of the same text in an earlier record, if there is one. Lists of all nodes repeat
+    /// in every operation.
     fn intern_detail(&self, detail: Arc<str>) -> Arc<str> {
         if detail.len() < MIN_INTERNED_LENGTH {
             return detail;
@@ -132,7 +134,8 @@ pub(super) fn join_with_commas<T: ToString>(items: impl IntoIterator<Item = T>) 
         .join(", ")
 }
 
-/// The records of a command, if it is accepted: one for each change, so one for each operation of a batch.
+/// The records of a command, if it is accepted: one for each change, so one for each operation of a
+/// batch.
 pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
     let Command::StartBatch { operations } = command else {
         return draft_record(state, command).into_iter().collect();
@@ -143,7 +146,8 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
     new.map(describe_start).collect()
 }
 
-/// Whether a command changes nothing outside of `group`. Releases belong to no group, and count only once they are installed.
+/// Whether a command changes nothing outside of `group`. Releases belong to no group, and count
+/// only once they are installed.
 pub fn is_within(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
     if matches!(command, Command::RegisterRelease { .. }) {
         return true;
@@ -163,7 +167,8 @@ fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupNam
     subject.group == group.as_str()
 }
 
-/// The record of a command that makes one change, if it is accepted. `None` for a repeated command, and for churn.
+/// The record of a command that makes one change, if it is accepted. `None` for a repeated command,
+/// and for churn.
 fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     if is_repeated(state, command) || is_churn(state, command) {
         return None;
@@ -179,8 +184,8 @@ fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     Some(draft)
 }
 
-/// Whether the node is ephemeral and arrived after the operation began. An operation that waits for days
-/// meets any number of such nodes.
+/// Whether the node is ephemeral and arrived after the operation began. An operation that waits for
+/// days meets any number of such nodes.
 fn has_arrived_during(state: &ClusterState, operation: &OperationId, node: &NodeId) -> bool {
     let Some(record) = state.nodes.get(node) else {
         return false;
@@ -223,7 +228,8 @@ fn is_churn(state: &ClusterState, command: &Command) -> bool {
     }
 }
 
-/// Whether the command repeats an earlier one. A retry gets the result of the first try and changes nothing.
+/// Whether the command repeats an earlier one. A retry gets the result of the first try and changes
+/// nothing.
 fn is_repeated(state: &ClusterState, command: &Command) -> bool {
     match command {
         Command::StartOperation { operation } => state.requests.contains_key(&operation.request_id),

@@ -1,9 +1,10 @@
 //! Batches: operations that begin together and succeed together, or not at all.
 //!
-//! Each operation has its own steps. No install takes its last step before all others of the batch are ready for
-//! theirs. Until then, if one rolls back, all do. After that, none can roll back.
+//! Each operation has its own steps. No install takes its last step before all others of the batch
+//! are ready for theirs. Until then, if one rolls back, all do. After that, none can roll back.
 //!
-//! The operations of one command start in one log entry, `StartBatch`. They are each other's *siblings*.
+//! The operations of one command start in one log entry, `StartBatch`. They are each other's
+//! *siblings*.
 
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
@@ -67,7 +68,8 @@ pub(super) fn start(
     Ok(events)
 }
 
-/// The plugins that the batch enables in the same waves as that of `operation`. Only those can change a shared module with it.
+/// The plugins that the batch enables in the same waves as that of `operation`. Only those can
+/// change a shared module with it.
 fn find_companions(
     state: &ClusterState,
     operation: &Operation,
@@ -115,7 +117,8 @@ pub fn siblings<'a>(
     all.filter(|other| other.id != operation.id)
 }
 
-/// Another operation of the same batch that rolls back or has rolled back. This one has to roll back too.
+/// Another operation of the same batch that rolls back or has rolled back. This one has to roll
+/// back too.
 pub fn rolled_back_sibling<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,
@@ -143,7 +146,8 @@ pub fn is_irreversible(operation: &Operation) -> bool {
     are_steps_over || operation.phase == Phase::Succeeded || operation.is_past_point_of_no_return()
 }
 
-/// Another operation of the batch that is not ready yet, if this one is about to end the last step of an install.
+/// Another operation of the batch that is not ready yet, if this one is about to end the last step
+/// of an install.
 pub fn find_unready_sibling<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,
@@ -225,8 +229,8 @@ pub fn batch_id_reused(batch: &str) -> Rejection {
     .hint("use a new --request-id for a new request")
 }
 
-/// Combines the rejections of a batch into one error, with the code and hint of the first. It names all rejected
-/// plugins.
+/// Combines the rejections of a batch into one error, with the code and hint of the first. It names
+/// all rejected plugins.
 ///
 /// # Errors
 /// When any operation was rejected.

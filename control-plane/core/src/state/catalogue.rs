@@ -1,7 +1,9 @@
-//! Maintains the catalogue of releases, and checks whether a release may be registered or installed.
+//! Maintains the catalogue of releases, and checks whether a release may be registered or
+//! installed.
 //!
-//! A release is identified by the digest of its files. A version never changes its content, the plugins
-//! of a group must agree on the modules that they share, and a group may require signatures.
+//! A release is identified by the digest of its files. A version never changes its content, the
+//! plugins of a group must agree on the modules that they share, and a group may require
+//! signatures.
 
 use std::collections::BTreeSet;
 
@@ -43,8 +45,9 @@ pub fn ensure_same_content(
     }
 }
 
-/// A module that keeps one Kong from loading both releases. Every plugin in a Kong sees modules outside of the plugins' own
-/// directories, so two plugins may bring the same module only with equal content.
+/// A module that keeps one Kong from loading both releases. Every plugin in a Kong sees modules
+/// outside of the plugins' own directories, so two plugins may bring the same module only with
+/// equal content.
 pub fn find_conflict<'a>(one: &'a Release, other: &'a Release) -> Option<&'a str> {
     let module = find_differing_module(one, other)
         .or_else(|| find_module_inside(one, &other.plugin))
@@ -70,7 +73,8 @@ fn find_module_inside<'a>(release: &'a Release, plugin: &PluginName) -> Option<&
         .find(|module| module.path.starts_with(&directory))
 }
 
-/// Checks that plugins of a group bring no conflicting modules. The installed releases of the plugins in `replaced` do not count.
+/// Checks that plugins of a group bring no conflicting modules. The installed releases of the
+/// plugins in `replaced` do not count.
 ///
 /// # Errors
 /// `MODULE_CONFLICT`.
@@ -120,7 +124,8 @@ pub fn ensure_no_conflict(
     Ok(())
 }
 
-/// Checks that one of the group's signers signed the release. `new_signature`: a signature that is not registered yet, or an empty text.
+/// Checks that one of the group's signers signed the release. `new_signature`: a signature that is
+/// not registered yet, or an empty text.
 ///
 /// # Errors
 /// As [`signature::check`].
@@ -146,7 +151,8 @@ pub fn ensure_signed(
     signature::check(keys, signatures, plugin, digest)
 }
 
-/// Adds a release to the catalogue, or adds its signatures to the known release with the same digest.
+/// Adds a release to the catalogue, or adds its signatures to the known release with the same
+/// digest.
 pub(super) fn register_release(
     state: &mut ClusterState,
     at: LogStamp,
@@ -191,8 +197,8 @@ pub(super) fn register_release(
     Ok(vec![event])
 }
 
-/// Whether the release takes one more signature. Operators of every group can add some, so none replaces another, and there is
-/// always room for the first one of a key that a group accepts.
+/// Whether the release takes one more signature. Operators of every group can add some, so none
+/// replaces another, and there is always room for the first one of a key that a group accepts.
 fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature: &str) -> bool {
     let Some(known) = state
         .releases
@@ -216,8 +222,8 @@ fn is_signed_by(release: &Release, key: &str, signatures: Vec<&str>) -> bool {
     signature::check(&keys, signatures, &release.plugin, &release.digest).is_ok()
 }
 
-/// Drops releases of `plugin` that no group has, no running operation needs and no operation ever installed
-/// successfully. So a fixed plugin can be tried again under the same version.
+/// Drops releases of `plugin` that no group has, no running operation needs and no operation ever
+/// installed successfully. So a fixed plugin can be tried again under the same version.
 pub(super) fn drop_unused_releases(state: &mut ClusterState, plugin: &PluginName) {
     let mut used = BTreeSet::new();
     for group in state.groups.values() {

@@ -51,8 +51,8 @@ pub(super) fn record_departure(
     }
 }
 
-/// Whether the release may be why the node has gone: the current wave dispatched it, and it has failed or
-/// was not stopped on purpose.
+/// Whether the release may be why the node has gone: the current wave dispatched it, and it has
+/// failed or was not stopped on purpose.
 fn is_departure_suspicious(operation: &Operation, node: &NodeId, cause: Departure) -> bool {
     let wave = operation
         .current_step()
@@ -84,10 +84,11 @@ pub(super) fn record_arrival(state: &mut ClusterState, node: &NodeId) {
     }
 }
 
-/// Gives nodes to the installs whose current step has lost all of its own. Follows every command, because steps become
-/// current and lose nodes in many ways.
+/// Gives nodes to the installs whose current step has lost all of its own. Follows every command,
+/// because steps become current and lose nodes in many ways.
 ///
-/// The waves of a removal stay as they are: their order protects the final scan, which needs a live node anyway.
+/// The waves of a removal stay as they are: their order protects the final scan, which needs a live
+/// node anyway.
 pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
     let plugins = state
         .groups
@@ -108,7 +109,8 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
             .iter_mut()
             .filter(|step| step.kind == StepKind::Enable);
 
-        // Staging and the preflight are for all nodes, so they get every node that still waits for a wave.
+        // Staging and the preflight are for all nodes, so they get every node that still waits for
+        // a wave.
         if current.kind != StepKind::Enable {
             let open_entries = waves.flat_map(|wave| {
                 wave.nodes
@@ -130,13 +132,15 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
             current.nodes.insert(node, entry);
             // An approval was for the nodes that have gone.
             operation.interventions.promoted = None;
-            // The nodes of the first wave have another kind of preflight, so this node's spec may change.
+            // The nodes of the first wave have another kind of preflight, so this node's spec may
+            // change.
             state.generation = at.index;
         }
     }
 }
 
-/// Whether the operation is an install among ephemeral nodes, and its current step has no node but excused ones.
+/// Whether the operation is an install among ephemeral nodes, and its current step has no node but
+/// excused ones.
 fn has_empty_step(operation: &Operation) -> bool {
     if operation.churn.is_none() {
         return false;
@@ -153,7 +157,8 @@ fn has_empty_step(operation: &Operation) -> bool {
         && !Mutant::EmptyWavePasses.is_planted()
 }
 
-/// Whether the current step has no node, and no node of an earlier wave is left to show that the release runs.
+/// Whether the current step has no node, and no node of an earlier wave is left to show that the
+/// release runs.
 pub(crate) fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) -> bool {
     has_empty_step(operation)
         && !state
@@ -169,8 +174,8 @@ fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &No
         .any(|entry| entry.verdict == Some(Verdict::Verified) && entry.grant > Some(record.since))
 }
 
-/// Records the silent nodes that a successful operation has not reached. A node that may still serve is
-/// excused, which makes the result partial. An absent one is only named.
+/// Records the silent nodes that a successful operation has not reached. A node that may still
+/// serve is excused, which makes the result partial. An absent one is only named.
 pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get_mut(id) else {
         return;

@@ -1,12 +1,13 @@
 //! Applies the commands about the plugin configurations that kctl manages in a group.
 //!
-//! A person sets a *revision*, the leader assigns the *applier* that writes it to Kong, and then concludes
-//! first the writing and then the watch on traffic.
+//! A person sets a *revision*, the leader assigns the *applier* that writes it to Kong, and then
+//! concludes first the writing and then the watch on traffic.
 //!
-//! The state holds no value of any configuration. A revision names an artifact, in which the whole set is sealed.
+//! The state holds no value of any configuration. A revision names an artifact, in which the whole
+//! set is sealed.
 //!
-//! Agents leave the configurations of a plugin alone while it [is suspended](is_suspended). An answer counts only if it
-//! left out exactly the plugins that are suspended now.
+//! Agents leave the configurations of a plugin alone while it [is suspended](is_suspended). An
+//! answer counts only if it left out exactly the plugins that are suspended now.
 
 mod operations;
 
@@ -25,7 +26,8 @@ pub use super::stored::configs::{ConfigRevision, Configs, RevisionWatch, WatchOu
 pub(super) use operations::{begin_finishing, end_operation, has_managed_configs};
 pub use operations::{is_outdated, is_suspended, suspended_plugins};
 
-/// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
+/// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that
+/// they take.
 const KEPT_REVISIONS: usize = 20;
 
 /// Adds a revision, which becomes what Kong should have.
@@ -43,7 +45,8 @@ pub(super) fn set(
         .get_mut(group)
         .ok_or_else(|| unknown_group(group))?;
 
-    // Recognize a retry before checking the number: its own first try has already taken that number.
+    // Recognize a retry before checking the number: its own first try has already taken that
+    // number.
     let configs = &mut record.configs;
     if let Some(known) = configs
         .revisions
@@ -125,8 +128,8 @@ pub(super) fn assign(
 /// Records that Kong has the newest revision, except for the `refused` configurations.
 ///
 /// # Errors
-/// `SUPERSEDED` when the answer is for another grant, a newer revision exists, or the comparison left out plugins that
-/// it would not leave out now.
+/// `SUPERSEDED` when the answer is for another grant, a newer revision exists, or the comparison
+/// left out plugins that it would not leave out now.
 pub(super) fn conclude(
     state: &mut ClusterState,
     at: LogStamp,

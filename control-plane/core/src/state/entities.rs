@@ -1,8 +1,9 @@
-//! Applies the commands about a plugin's *entities*, its configurations in Kong, during a removal or its
-//! reversal: which node (the *applier*) works on them, which may be deleted, and when all are re-created.
+//! Applies the commands about a plugin's *entities*, its configurations in Kong, during a removal
+//! or its reversal: which node (the *applier*) works on them, which may be deleted, and when all
+//! are re-created.
 //!
-//! An entity may be deleted only after its id is recorded. It is recorded only after a majority of members stores the
-//! whole entity; the record has its digest.
+//! An entity may be deleted only after its id is recorded. It is recorded only after a majority of
+//! members stores the whole entity; the record has its digest.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +69,8 @@ pub(super) fn assign_applier(
     }])
 }
 
-/// Gives the applier a new grant, because its task has changed. Reports about the former task prove nothing any more.
+/// Gives the applier a new grant, because its task has changed. Reports about the former task prove
+/// nothing any more.
 pub(super) fn renew_applier_grant(operation: &mut Operation, at: LogStamp) {
     let Some(applier) = &mut operation.applier else {
         return;
@@ -83,8 +85,9 @@ pub(super) fn renew_applier_grant(operation: &mut Operation, at: LogStamp) {
     }
 }
 
-/// Requests a new scan if the last node of step `step` has dropped the plugin; returns whether it did. An earlier scan
-/// may have missed entities that were created until then, so only a scan under a new grant counts.
+/// Requests a new scan if the last node of step `step` has dropped the plugin; returns whether it
+/// did. An earlier scan may have missed entities that were created until then, so only a scan under
+/// a new grant counts.
 pub(super) fn request_scan_if_wave_complete(
     operation: &mut Operation,
     at: LogStamp,

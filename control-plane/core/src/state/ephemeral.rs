@@ -1,15 +1,16 @@
-//! Applies the arrival, silence and departure of *ephemeral* nodes: containers and autoscaled machines,
-//! which come and go without a person.
+//! Applies the arrival, silence and departure of *ephemeral* nodes: containers and autoscaled
+//! machines, which come and go without a person.
 //!
-//! A node that arrives gets a new record, which replaces any earlier record of its name. If it has plugins that the group
-//! lacks, they become *leftovers*, which its agent has to remove.
+//! A node that arrives gets a new record, which replaces any earlier record of its name. If it has
+//! plugins that the group lacks, they become *leftovers*, which its agent has to remove.
 //!
-//! A silent node's Kong may still run. So the node leaves the steps of operations, but stays in the state: operations name it
-//! as excused, and the plugins that they remove become its leftovers. To take part again, it has to arrive again.
-//! An *absent* one has probably ended, or is still starting. Operations name it too, but are not partial because of it.
+//! A silent node's Kong may still run. So the node leaves the steps of operations, but stays in the
+//! state: operations name it as excused, and the plugins that they remove become its leftovers. To
+//! take part again, it has to arrive again. An *absent* one has probably ended, or is still
+//! starting. Operations name it too, but are not partial because of it.
 //!
-//! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow with every pod, and pods would
-//! push the changes of people out of the audit log.
+//! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow
+//! with every pod, and pods would push the changes of people out of the audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -198,8 +199,8 @@ fn is_being_removed(
     })
 }
 
-/// An excerpt of the state in which the agent is registered, to compute the plugins of a node that cannot register or does not
-/// want to.
+/// An excerpt of the state in which the agent is registered, to compute the plugins of a node that
+/// cannot register or does not want to.
 pub(crate) fn simulate_arrival(
     state: &ClusterState,
     node: &NodeId,
@@ -215,7 +216,8 @@ pub(crate) fn simulate_arrival(
     copy
 }
 
-/// Copies what the arrival of `node` and its plugins depend on: the group, its running operations and their releases.
+/// Copies what the arrival of `node` and its plugins depend on: the group, its running operations
+/// and their releases.
 fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterState {
     fn copy_entries<'a, K: Ord + Clone + 'a, V: Clone>(
         from: &BTreeMap<K, V>,

@@ -1,10 +1,11 @@
 //! Says which barriers of a removal need a fresh scan of Kong's plugin configurations (*entities*).
 //!
-//! People can create an entity through any Admin API that still has the plugin. So a scan must have found
-//! none at two points: before nodes without an Admin API drop the plugin (the *Admin API fence*), and
-//! before files are deleted (the *unload barrier*).
+//! People can create an entity through any Admin API that still has the plugin. So a scan must have
+//! found none at two points: before nodes without an Admin API drop the plugin (the *Admin API
+//! fence*), and before files are deleted (the *unload barrier*).
 //!
-//! The leader decides on reported scans. `apply` checks the decision again, because the state may have changed since.
+//! The leader decides on reported scans. `apply` checks the decision again, because the state may
+//! have changed since.
 
 use kctl_shared::spec::Grant;
 
@@ -13,11 +14,12 @@ use super::model::{ClusterState, has_node_with_admin_api};
 use super::operation::{Operation, StepKind};
 use super::rejections::outdated;
 
-/// The applier's grant that a scan must answer before the barrier after step `from` is passed; `None` if it needs no
-/// scan.
+/// The applier's grant that a scan must answer before the barrier after step `from` is passed;
+/// `None` if it needs no scan.
 ///
-/// While a node with an Admin API still has the plugin, new entities may appear. Nodes can gain or lose an Admin API at
-/// any time, so every step whose nodes have none needs a scan before it, not only the first one.
+/// While a node with an Admin API still has the plugin, new entities may appear. Nodes can gain or
+/// lose an Admin API at any time, so every step whose nodes have none needs a scan before it, not
+/// only the first one.
 pub fn required_scan(state: &ClusterState, operation: &Operation, from: usize) -> Option<Grant> {
     let next = operation.steps.get(from + 1)?;
     if operation.steps[from].kind != StepKind::Disable {

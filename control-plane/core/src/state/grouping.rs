@@ -1,7 +1,7 @@
 //! Checks that a group contains all nodes of one database, and no others.
 //!
-//! The configuration in a database applies to every node that uses it. If such a node is in another group, or unknown
-//! to kctl, it lacks the plugin and its Kong refuses to reload.
+//! The configuration in a database applies to every node that uses it. If such a node is in another
+//! group, or unknown to kctl, it lacks the plugin and its Kong refuses to reload.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -13,8 +13,8 @@ use super::model::ClusterState;
 /// Checks the group before an operation starts in it.
 ///
 /// # Errors
-/// - `WRONG_GROUPING` when nodes of the group use different databases, or when another group uses the same one without
-///   being declared to share it
+/// - `WRONG_GROUPING` when nodes of the group use different databases, or when another group uses
+///   the same one without being declared to share it
 /// - `UNEXPECTED_NODES` when the group has more or fewer nodes than declared
 pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
     check_database(state, group)?;

@@ -1,8 +1,9 @@
-//! The history of plugins in a group: one revision for each successful operation, so that it can be undone.
+//! The history of plugins in a group: one revision for each successful operation, so that it can be
+//! undone.
 //!
-//! An undo is an install that the leader expands from a revision. If it undoes a removal, a last step
-//! (*attach*) re-creates the plugin configurations (*entities*) that the removal saved and deleted. Pins and
-//! downgrades are checked when an operation starts, not when it rolls back.
+//! An undo is an install that the leader expands from a revision. If it undoes a removal, a last
+//! step (*attach*) re-creates the plugin configurations (*entities*) that the removal saved and
+//! deleted. Pins and downgrades are checked when an operation starts, not when it rolls back.
 
 use kctl_shared::name::PluginName;
 
@@ -13,7 +14,8 @@ pub use super::stored::history::Revision;
 
 /// Revisions of one plugin that are kept; the oldest go first.
 pub const KEPT_REVISIONS: usize = 20;
-/// How many plugins of a group keep a history. Beyond that, the plugin that was removed first is forgotten first.
+/// How many plugins of a group keep a history. Beyond that, the plugin that was removed first is
+/// forgotten first.
 pub const KEPT_HISTORIES: usize = 500;
 
 /// Adds the revision of an `operation` that has succeeded.

@@ -1,5 +1,5 @@
-//! Saves memory by interning. A decoded state or command has its own copy of a name wherever the name
-//! occurs. These functions make all occurrences share one allocation.
+//! Saves memory by interning. A decoded state or command has its own copy of a name wherever the
+//! name occurs. These functions make all occurrences share one allocation.
 //!
 //! Only the use of memory changes; equal states stay equal.
 
@@ -30,8 +30,8 @@ pub(super) fn intern_target(nodes: &BTreeMap<NodeId, Node>, target: &mut Target)
 }
 
 impl ClusterState {
-    /// Makes a decoded state as small as the one that was encoded. This also holds if the member that encoded it kept
-    /// the details of more operations.
+    /// Makes a decoded state as small as the one that was encoded. This also holds if the member
+    /// that encoded it kept the details of more operations.
     pub(super) fn compact(&mut self) {
         let Self {
             nodes,

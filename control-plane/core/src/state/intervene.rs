@@ -1,8 +1,9 @@
-//! Interventions by people: pause, resume, promote, retry, excuse, abort. Their guards are checked here, when the
-//! command is applied, so the state cannot change between check and effect.
+//! Interventions by people: pause, resume, promote, retry, excuse, abort. Their guards are checked
+//! here, when the command is applied, so the state cannot change between check and effect.
 //!
-//! All are one command, `Intervene`, with a file for each verb. The leader expands the steps of a retry or a rollback,
-//! and `apply` compares them with the cursor. A paused operation still accepts verdicts.
+//! All are one command, `Intervene`, with a file for each verb. The leader expands the steps of a
+//! retry or a rollback, and `apply` compares them with the cursor. A paused operation still accepts
+//! verdicts.
 
 mod abort;
 mod excuse;
@@ -100,8 +101,8 @@ pub(super) fn intervene(
     Ok(events)
 }
 
-/// Whether the operation may get one more note. The limit never blocks an abort, or an excuse during a
-/// rescue. Their notes are limited anyway: one for the abort, and one for each node.
+/// Whether the operation may get one more note. The limit never blocks an abort, or an excuse
+/// during a rescue. Their notes are limited anyway: one for the abort, and one for each node.
 pub(crate) fn has_room_for(
     state: &ClusterState,
     operation: &Operation,

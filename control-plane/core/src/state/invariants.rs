@@ -1,4 +1,5 @@
-//! Invariants of every reachable state. Tests, simulation and model check them; no code repairs a violation.
+//! Invariants of every reachable state. Tests, simulation and model check them; no code repairs a
+//! violation.
 
 use super::batch;
 use super::model::ClusterState;
@@ -49,7 +50,8 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
     violations
 }
 
-/// A plugin has a release in the catalogue or is locked, and only its own running operation locks it.
+/// A plugin has a release in the catalogue or is locked, and only its own running operation locks
+/// it.
 fn check_plugins(state: &ClusterState, fail: &mut impl FnMut(&'static str, String)) {
     for (group, record) in &state.groups {
         for (name, plugin) in &record.plugins {
@@ -110,7 +112,8 @@ fn check_leaving_nodes(
     }
 }
 
-/// An operation is paused, aborted or passes without a node only because of an intervention or its policy.
+/// An operation is paused, aborted or passes without a node only because of an intervention or its
+/// policy.
 fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     let interventions = &operation.interventions;
     if (operation.phase == Phase::Paused) != interventions.hold.is_some() {
@@ -145,8 +148,8 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
     }
 }
 
-/// While a removal has not passed its detach barrier, and while entities are being re-created, no node's spec shows the
-/// plugin below `Enabled`.
+/// While a removal has not passed its detach barrier, and while entities are being re-created, no
+/// node's spec shows the plugin below `Enabled`.
 fn check_specs(
     state: &ClusterState,
     operation: &Operation,

@@ -1,10 +1,11 @@
-//! Leftovers: plugins that an operation removed from the group, but not from a node that was excused or is leaving.
+//! Leftovers: plugins that an operation removed from the group, but not from a node that was
+//! excused or is leaving.
 //!
-//! A removed plugin is in no spec any more, and agents do not touch plugins that no spec names. So the group remembers
-//! these nodes until their agents prove that nothing of the plugin is left.
+//! A removed plugin is in no spec any more, and agents do not touch plugins that no spec names. So
+//! the group remembers these nodes until their agents prove that nothing of the plugin is left.
 //!
-//! Until then, a person can still configure the plugin through such a node. That breaks the nodes without the plugin,
-//! so two nodes keep searching Kong's configuration for it.
+//! Until then, a person can still configure the plugin through such a node. That breaks the nodes
+//! without the plugin, so two nodes keep searching Kong's configuration for it.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +18,13 @@ use super::model::{ClusterState, Group};
 use super::operation::{Operation, Step, StepKind, Verdict};
 use super::rejections::outdated;
 
-/// Remembers leftovers after `operation` removed its plugin from the group. `leaving`: nodes that were not waited for.
+/// Remembers leftovers after `operation` removed its plugin from the group. `leaving`: nodes that
+/// were not waited for.
 pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation, leaving: Vec<NodeId>) {
     let mut nodes = leaving;
 
-    // A rollback may also go on without a node that has not deleted its files, and records no excuse then.
+    // A rollback may also go on without a node that has not deleted its files, and records no
+    // excuse then.
     let nodes_with_files = operation
         .steps_of(StepKind::Unstage)
         .flat_map(Step::entries)
@@ -38,8 +41,8 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation, lea
             .cloned(),
     );
 
-    // A node that arrived meanwhile may have failed to drop the plugin while it was in use. The new grant
-    // lets it try again.
+    // A node that arrived meanwhile may have failed to drop the plugin while it was in use. The new
+    // grant lets it try again.
     if operation.churn.is_some()
         && let Some(known) = group.leftovers.get(&operation.plugin)
     {
@@ -65,7 +68,8 @@ pub(super) fn supersede(group: &mut Group, operation: &Operation) {
 /// How many nodes search for leftover configurations, so that one of them may be away.
 const SCANNERS: usize = 2;
 
-/// The search task of `node`, if it is one of the first [`SCANNERS`] nodes with an Admin API. Excused nodes come last.
+/// The search task of `node`, if it is one of the first [`SCANNERS`] nodes with an Admin API.
+/// Excused nodes come last.
 pub(crate) fn scan_task(
     state: &ClusterState,
     name: &GroupName,
@@ -115,7 +119,8 @@ pub(crate) fn count_references<'a>(
     Some((plugin, report.entities.len()))
 }
 
-/// Forgets a leftover that its node has removed. If `answer` is given, it must be the leftover's grant.
+/// Forgets a leftover that its node has removed. If `answer` is given, it must be the leftover's
+/// grant.
 pub(super) fn forget(
     state: &mut ClusterState,
     at: LogStamp,

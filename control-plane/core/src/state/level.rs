@@ -1,9 +1,9 @@
-//! Tracks the cluster's *feature level*, a version number for what all its members can decode and apply,
-//! and says which level each command needs.
+//! Tracks the cluster's *feature level*, a version number for what all its members can decode and
+//! apply, and says which level each command needs.
 //!
-//! An older member stops at a command that it cannot decode, and drops fields that it does not know. So the leader proposes a
-//! command only if all members support its level. A changed rule of `apply` holds only from its level on, which also makes old
-//! logs replay as they first did.
+//! An older member stops at a command that it cannot decode, and drops fields that it does not
+//! know. So the leader proposes a command only if all members support its level. A changed rule of
+//! `apply` holds only from its level on, which also makes old logs replay as they first did.
 
 use kctl_shared::level::Level;
 
@@ -24,7 +24,8 @@ impl ClusterState {
         }
     }
 
-    /// The level that all members are known to support. Level 2 was never recorded, but its data proves it.
+    /// The level that all members are known to support. Level 2 was never recorded, but its data
+    /// proves it.
     pub fn level(&self) -> Level {
         if self.feature_level > Level::TWO {
             return self.feature_level;
@@ -51,7 +52,8 @@ impl ClusterState {
 }
 
 impl Command {
-    /// The lowest level whose members decode the whole command. Every variant is named, so that a new one needs a decision.
+    /// The lowest level whose members decode the whole command. Every variant is named, so that a
+    /// new one needs a decision.
     pub fn level(&self) -> Level {
         match self {
             Self::RegisterRelease { release }

@@ -1,8 +1,8 @@
 //! Starts and ends operations.
 //!
-//! [`start`] validates an operation, fits its steps to the group's present nodes, and locks its plugin.
-//! [`end`] records the result in the group, releases the lock, and trims what the state keeps of old
-//! operations. Everything in between is in [`super::progress`].
+//! [`start`] validates an operation, fits its steps to the group's present nodes, and locks its
+//! plugin. [`end`] records the result in the group, releases the lock, and trims what the state
+//! keeps of old operations. Everything in between is in [`super::progress`].
 
 use std::collections::BTreeMap;
 
@@ -220,7 +220,8 @@ fn validate_steps(state: &ClusterState, operation: &Operation) -> Result<(), Rej
     Ok(())
 }
 
-/// Checks that the new version does not break a pin, and is not lower than the installed one unless that is allowed.
+/// Checks that the new version does not break a pin, and is not lower than the installed one unless
+/// that is allowed.
 fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let Operation { plugin, group, .. } = operation;
     let version_of = |digest: &Digest| Some(state.releases.get(digest)?.version.as_str());
@@ -241,8 +242,8 @@ fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result
     Ok(())
 }
 
-/// Whether an attach step is allowed. It must be the last step, re-create exactly the entities that the newest removal
-/// of the plugin saved, and all nodes of the group must have the plugin by then.
+/// Whether an attach step is allowed. It must be the last step, re-create exactly the entities that
+/// the newest removal of the plugin saved, and all nodes of the group must have the plugin by then.
 fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     let Some(attach_index) = operation
         .steps
@@ -265,7 +266,8 @@ fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     operation.kind != OperationKind::Remove && is_last_step && covers_group && matches_removal
 }
 
-/// Ends an operation whose steps are all over. `unserved` are configurations that clients do not get.
+/// Ends an operation whose steps are all over. `unserved` are configurations that clients do not
+/// get.
 pub(super) fn finish(
     state: &mut ClusterState,
     at: LogStamp,

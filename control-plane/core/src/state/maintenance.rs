@@ -1,14 +1,17 @@
-//! Changes that people make to nodes and groups: hold, decommission and readmit nodes, set windows and other limits.
+//! Changes that people make to nodes and groups: hold, decommission and readmit nodes, set windows
+//! and other limits.
 //!
-//! **Leaving.** The node's spec lists every plugin for removal, under a separate grant. The planner deletes the node
-//! once its agent has reported under that grant that no plugin is left or that Kong is down, and the agent has not
-//! restarted since. The node takes part in no barrier; plugins that are removed elsewhere meanwhile stay in its spec as
-//! leftovers. A node that keeps its plugins gets a spec that names none, and is deleted once its agent has accepted
-//! that. The state remembers the installation (nonce), so that the node cannot return without approval.
+//! **Leaving.** The node's spec lists every plugin for removal, under a separate grant. The planner
+//! deletes the node once its agent has reported under that grant that no plugin is left or that
+//! Kong is down, and the agent has not restarted since. The node takes part in no barrier; plugins
+//! that are removed elsewhere meanwhile stay in its spec as leftovers. A node that keeps its
+//! plugins gets a spec that names none, and is deleted once its agent has accepted that. The state
+//! remembers the installation (nonce), so that the node cannot return without approval.
 //!
-//! **Readmitting.** The leader rejects an agent of another installation, of a decommissioned node, or with an older
-//! state than the verified one. `Readmit` accepts such an agent, unless a newer one was accepted since that decision
-//! (`Readmit.since`). Verdicts from before (`Node.since`) no longer count.
+//! **Readmitting.** The leader rejects an agent of another installation, of a decommissioned node,
+//! or with an older state than the verified one. `Readmit` accepts such an agent, unless a newer
+//! one was accepted since that decision (`Readmit.since`). Verdicts from before (`Node.since`) no
+//! longer count.
 
 use std::sync::Arc;
 
@@ -110,7 +113,8 @@ pub(super) fn change_node(
         NodeChange::Reconcile => node_mut(state, &node)?.anew = Some(at.grant()),
         NodeChange::Decommission { attested } => decommission(state, at, &node, attested, reason)?,
         NodeChange::LeaveWithPlugins => {
-            // In the middle of an operation, the node might keep a release that is rolled back, or half a removal.
+            // In the middle of an operation, the node might keep a release that is rolled back, or
+            // half a removal.
             ensure_no_operation(state, &node, |operation| {
                 operation.nodes().contains(&node)
                     && !operation.interventions.excused.contains_key(&node)
@@ -129,7 +133,8 @@ pub(super) fn change_node(
             let expected_answer = record
                 .and_then(|record| Some((record.boot, record.leaving_grant()?)))
                 .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
-            // After a later start it is unknown whether the agent still has the disk that was empty.
+            // After a later start it is unknown whether the agent still has the disk that was
+            // empty.
             if answer.is_some_and(|answer| answer != expected_answer) {
                 let message = format!(
                     "node {node} got a new grant, or its agent has started again, since it reported this"
@@ -139,7 +144,8 @@ pub(super) fn change_node(
             remove_with_tombstone(state, at, &node);
         }
         NodeChange::Readmit { nonce, boot, since } => {
-            // An agent accepted in the meantime may have started again. An outdated decision must not replace it.
+            // An agent accepted in the meantime may have started again. An outdated decision must
+            // not replace it.
             if since.is_some_and(|since| since != known_since(state, &node)) {
                 let message = format!("another agent was accepted as node {node} in the meantime");
                 return Err(outdated(message).hint("kctl node list"));
@@ -190,7 +196,8 @@ fn decommission(
 
 /// Whether the operation needs a node, and would have none left without this one.
 fn is_indispensable(state: &ClusterState, operation: &Operation, node: &NodeId) -> bool {
-    // An operation that rolls back or deletes files may end without nodes, and could not be aborted either.
+    // An operation that rolls back or deletes files may end without nodes, and could not be aborted
+    // either.
     if operation.phase == Phase::RollingBack || operation.is_past_point_of_no_return() {
         return false;
     }
@@ -255,9 +262,9 @@ fn ensure_no_operation(
     )))
 }
 
-/// Removes a leaving or removed node from all steps that are not over, so that no barrier waits for it. Steps that are
-/// over keep its entries. A leaving node keeps its verified entries. Those of a removed node go, because they would
-/// count as proofs of a new node with the same name.
+/// Removes a leaving or removed node from all steps that are not over, so that no barrier waits for
+/// it. Steps that are over keep its entries. A leaving node keeps its verified entries. Those of a
+/// removed node go, because they would count as proofs of a new node with the same name.
 fn remove_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
     let is_registered = state.nodes.contains_key(node);
     for operation in state
@@ -271,7 +278,8 @@ fn remove_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId)
     }
 }
 
-/// Removes those of the node's entries that `should_remove` selects from the steps that are not over.
+/// Removes those of the node's entries that `should_remove` selects from the steps that are not
+/// over.
 pub(super) fn remove_from_open_steps(
     operation: &mut Operation,
     at: LogStamp,
@@ -296,7 +304,8 @@ pub(super) fn remove_from_open_steps(
     }
 }
 
-/// Removes nodes that are leaving, silent or gone from open steps. New steps may name them, because they are based on the past.
+/// Removes nodes that are leaving, silent or gone from open steps. New steps may name them, because
+/// they are based on the past.
 pub(super) fn drop_non_staying_nodes(state: &mut ClusterState, operation: &OperationId) {
     if let Some(operation) = state.operations.get_mut(operation) {
         for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
@@ -344,8 +353,8 @@ pub fn known_since(state: &ClusterState, node: &NodeId) -> Grant {
         .unwrap_or_default()
 }
 
-/// Accepts a rejected agent. It is assumed to know nothing, so it has to prove again what the former agent proved in
-/// steps that are not over.
+/// Accepts a rejected agent. It is assumed to know nothing, so it has to prove again what the
+/// former agent proved in steps that are not over.
 fn readmit(
     state: &mut ClusterState,
     at: LogStamp,
@@ -369,7 +378,8 @@ fn readmit(
     record.boot = boot;
     record.since = at.grant();
     if record.leaving.is_some() && !Mutant::LeaverWaitedFor.is_planted() {
-        // No barrier waits for a leaving node, and its spec already tells the agent to remove everything.
+        // No barrier waits for a leaving node, and its spec already tells the agent to remove
+        // everything.
         return Ok(());
     }
 
@@ -393,8 +403,8 @@ fn readmit(
     Ok(())
 }
 
-/// Whether the agent follows an older generation than the one with which its node was verified in a running operation.
-/// Then its state was restored from an old copy.
+/// Whether the agent follows an older generation than the one with which its node was verified in a
+/// running operation. Then its state was restored from an old copy.
 pub fn has_outdated_state(state: &ClusterState, node: &NodeId, generation: u64) -> bool {
     let Some(since) = state.nodes.get(node).map(|record| record.since) else {
         return false;
@@ -480,7 +490,8 @@ pub(super) fn change_group(
         }
     }
 
-    // A hold and the way to treat drift are part of the spec of the node that writes configurations.
+    // A hold and the way to treat drift are part of the spec of the node that writes
+    // configurations.
     if changes_every_spec || group.configs.current().is_some() {
         state.generation = at.index;
     }

@@ -1,8 +1,8 @@
 //! Adds and removes members of the control plane, and tracks how far Raft has carried that out.
 //!
-//! A decision is a command. The leader then changes the consensus configuration, whose entries come back here through
-//! [`record_configuration`]. A used id is never accepted again: a member that returned under its old id with an empty store could
-//! vote twice in the same term.
+//! A decision is a command. The leader then changes the consensus configuration, whose entries come
+//! back here through [`record_configuration`]. A used id is never accepted again: a member that
+//! returned under its old id with an empty store could vote twice in the same term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
 pub use super::stored::members::{Member, MemberAddress, MemberState};
 
-/// Most members at once, including those that are joining or leaving: five, and two more while members are replaced.
+/// Most members at once, including those that are joining or leaving: five, and two more while
+/// members are replaced.
 pub const MAX_MEMBERS: usize = 7;
 
 /// Records a person's decision to add a member.
@@ -102,7 +103,8 @@ pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, R
     Ok(vec![Event::MemberDismissed { id }])
 }
 
-/// Records a change of the consensus configuration. Call it for final configurations, not for the joint one in between.
+/// Records a change of the consensus configuration. Call it for final configurations, not for the
+/// joint one in between.
 pub fn record_configuration(
     state: &mut ClusterState,
     at: LogStamp,
@@ -160,7 +162,8 @@ fn append_audit_record(state: &mut ClusterState, at: LogStamp, voters: String, l
     state.audit.append(at, CONTROL_PLANE, draft);
 }
 
-/// Records the first members in the audit log with the first command, because their own log entry has no time.
+/// Records the first members in the audit log with the first command, because their own log entry
+/// has no time.
 pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
     if state.audit.count == 0 && !state.members.is_empty() {
         let members_in = |wanted| {

@@ -1,8 +1,9 @@
-//! Moves an operation forward: dispatches nodes, records their verdicts, passes barriers, or changes to other steps.
+//! Moves an operation forward: dispatches nodes, records their verdicts, passes barriers, or
+//! changes to other steps.
 //!
-//! The leader has decided each command on an earlier state. So every handler checks the decision again, and
-//! rejects it as `SUPERSEDED` if it no longer holds. In particular, no barrier passes before the bake is over,
-//! with too many failures, or while the operation waits for a person.
+//! The leader has decided each command on an earlier state. So every handler checks the decision
+//! again, and rejects it as `SUPERSEDED` if it no longer holds. In particular, no barrier passes
+//! before the bake is over, with too many failures, or while the operation waits for a person.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ fn superseded(id: &OperationId, why: &str) -> Rejection {
     outdated(format!("operation {id}: {why}"))
 }
 
-/// The operation, if it has not ended and its cursor is at `step`: the compare-and-set for everything below.
+/// The operation, if it has not ended and its cursor is at `step`: the compare-and-set for
+/// everything below.
 pub(super) fn operation_at_step<'a>(
     state: &'a ClusterState,
     id: &OperationId,
@@ -107,8 +109,8 @@ fn ensure_dispatchable(
         let why = format!("node {node} is not part of this step or already has a verdict");
         return Err(superseded(id, &why));
     };
-    // Only a retry may dispatch a node again. Otherwise a proof under the former grant would count for the
-    // new one, which the agent does not know yet.
+    // Only a retry may dispatch a node again. Otherwise a proof under the former grant would count
+    // for the new one, which the agent does not know yet.
     if entry.grant.is_some()
         && let Some(dispatched_at) = entry.dispatched_at
     {
@@ -127,8 +129,9 @@ fn ensure_dispatchable(
     Ok(())
 }
 
-/// Checks that the barriers of all earlier steps of the same attempt were passed. In particular, a removal changes no
-/// directive before the detach barrier, and deletes no file before the plugin has left every running worker.
+/// Checks that the barriers of all earlier steps of the same attempt were passed. In particular, a
+/// removal changes no directive before the detach barrier, and deletes no file before the plugin
+/// has left every running worker.
 fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<(), Rejection> {
     let kind = operation.steps[step].kind;
     if Mutant::GuardOnlyAtPropose.is_planted() {
@@ -162,8 +165,8 @@ fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<
     }
 }
 
-/// Sums the start numbers of the nodes' agents, and the log indexes at which ephemeral nodes arrived. Both
-/// only grow, so the sum changes if any of these agents restarts or is replaced.
+/// Sums the start numbers of the nodes' agents, and the log indexes at which ephemeral nodes
+/// arrived. Both only grow, so the sum changes if any of these agents restarts or is replaced.
 fn sum_agent_starts<'a>(state: &ClusterState, nodes: impl Iterator<Item = &'a NodeId>) -> u64 {
     let records = nodes.filter_map(|node| state.nodes.get(node));
     records
@@ -214,7 +217,8 @@ pub(super) fn settle(
             }
         }
     }
-    // If an agent has started again, its machine may have been restored to a state from before the proof.
+    // If an agent has started again, its machine may have been restored to a state from before the
+    // proof.
     if starts.is_some_and(|sum| sum != sum_agent_starts(state, verdicts.keys())) {
         return Err(superseded(
             id,
@@ -409,8 +413,8 @@ pub(super) fn reroute(
     }])
 }
 
-/// Recognizes the two rollbacks that take the path of an abort, which also works for removals and paused
-/// operations: one that follows its batch, and that of a removal which harms the traffic.
+/// Recognizes the two rollbacks that take the path of an abort, which also works for removals and
+/// paused operations: one that follows its batch, and that of a removal which harms the traffic.
 fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<RollbackCause> {
     if let Some(sibling) = batch::rolled_back_sibling(state, operation) {
         return Some(if sibling.interventions.aborted {
@@ -425,8 +429,8 @@ fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<
     is_watched_removal.then_some(RollbackCause::Abort)
 }
 
-/// Interrupts the operation at step `from` and continues with `steps`; returns the index of the first one. Excused
-/// nodes stay excused.
+/// Interrupts the operation at step `from` and continues with `steps`; returns the index of the
+/// first one. Excused nodes stay excused.
 pub(super) fn replace_remaining_steps(
     operation: &mut Operation,
     at: LogStamp,
@@ -450,7 +454,8 @@ pub(super) fn replace_remaining_steps(
     operation.cursor
 }
 
-/// Marks verified nodes as failed that lost their proven state before the barrier of their wave was passed.
+/// Marks verified nodes as failed that lost their proven state before the barrier of their wave was
+/// passed.
 pub(super) fn relapse(
     state: &mut ClusterState,
     at: LogStamp,

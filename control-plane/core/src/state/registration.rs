@@ -1,8 +1,8 @@
 //! Registers nodes, when their agents connect, restart, or report other facts about their Kong.
 //!
-//! An agent names its *installation* by a random `nonce`, and numbers its *starts* in `boot`. A node keeps
-//! its installation and its group, and an older start never replaces a newer one. A node that joins takes
-//! part in its group's running operations.
+//! An agent names its *installation* by a random `nonce`, and numbers its *starts* in `boot`. A
+//! node keeps its installation and its group, and an older start never replaces a newer one. A node
+//! that joins takes part in its group's running operations.
 
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
@@ -17,7 +17,8 @@ use super::operation::OperationKind;
 use super::rejections::outdated;
 use super::step_nodes;
 
-/// The command that registers what changed about a node that connects or reports; `None` if decisions see no change.
+/// The command that registers what changed about a node that connects or reports; `None` if
+/// decisions see no change.
 pub fn plan_registration(
     state: &ClusterState,
     node: &NodeId,
@@ -59,7 +60,8 @@ pub(super) fn register_node(
     let joined = known.is_none();
     let has_admin_api_changed =
         known.is_some_and(|record| record.facts.has_admin_api != facts.has_admin_api);
-    // Nodes with an Admin API search for configurations of leftover plugins, so the specs may change.
+    // Nodes with an Admin API search for configurations of leftover plugins, so the specs may
+    // change.
     let may_change_scanners = has_admin_api_changed
         && state
             .groups
@@ -80,7 +82,8 @@ pub(super) fn register_node(
         state.generation = at.index;
     }
 
-    // Adjust running operations last, because a node's place in them depends on the facts that were just stored.
+    // Adjust running operations last, because a node's place in them depends on the facts that were
+    // just stored.
     if has_admin_api_changed {
         for operation in state.operations.values_mut() {
             if operation.kind == OperationKind::Remove && !operation.phase.has_ended() {
@@ -210,7 +213,8 @@ pub(super) fn join(state: &mut ClusterState, id: &NodeId, group: &GroupName) {
     }
 }
 
-/// Allows the node's agent to move here from a cluster of `epoch`. The files on the node stay as they are.
+/// Allows the node's agent to move here from a cluster of `epoch`. The files on the node stay as
+/// they are.
 pub(super) fn approve(
     state: &mut ClusterState,
     at: LogStamp,

@@ -1,4 +1,5 @@
-//! Builds the rejections that several handlers share. The API's checks before a proposal use them too.
+//! Builds the rejections that several handlers share. The API's checks before a proposal use them
+//! too.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, PluginName};

@@ -1,8 +1,8 @@
 //! Turns the state of a backup into the first state of a new cluster.
 //!
-//! The new cluster has another *epoch*, so agents follow it only after a person's approval.
-//! If a node differs from the restored state, its agent leaves the plugins unchanged (*held*) until there is a new
-//! decision. `node approve` reaches the agent in its spec (`supersedes`).
+//! The new cluster has another *epoch*, so agents follow it only after a person's approval. If a
+//! node differs from the restored state, its agent leaves the plugins unchanged (*held*) until
+//! there is a new decision. `node approve` reaches the agent in its spec (`supersedes`).
 
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ use super::members::{Member, MemberAddress, MemberState};
 use super::model::ClusterState;
 use super::operation::Phase;
 
-/// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since the backup, so its
-/// old decisions must not be carried out. Returns the aborted operations.
+/// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since
+/// the backup, so its old decisions must not be carried out. Returns the aborted operations.
 pub fn restore_from_backup(
     state: &mut ClusterState,
     at: LogStamp,
@@ -58,7 +58,8 @@ pub fn restore_from_backup(
     state.generation = at.index;
     state.approved.clear();
 
-    // Kong's configurations may be newer than the backup. Until a person decides, agents only compare them.
+    // Kong's configurations may be newer than the backup. Until a person decides, agents only
+    // compare them.
     for configs in state.groups.values_mut().map(|group| &mut group.configs) {
         configs.heal = false;
         configs.applier = None;

@@ -1,14 +1,15 @@
 //! Rotates the key that seals the cluster's secrets, when the members have that key in a file.
 //!
-//! A new key encrypts the former keys. So stored data does not change, and members need only the new key.
+//! A new key encrypts the former keys. So stored data does not change, and members need only the
+//! new key.
 
 use super::command::{Event, Rejection};
 use super::model::ClusterState;
 use super::rejections::outdated;
 pub use super::stored::sealing::Sealing;
 
-/// Records a new key. The proposer saw the recorded key `replaces`, and with `minted` also a key that the
-/// cluster made itself. It has sealed only those, so data of any other key would be lost.
+/// Records a new key. The proposer saw the recorded key `replaces`, and with `minted` also a key
+/// that the cluster made itself. It has sealed only those, so data of any other key would be lost.
 pub(super) fn change(
     state: &mut ClusterState,
     sealing: Sealing,

@@ -1,9 +1,9 @@
-//! Keeps each node in the right step when a group changes under an operation: a node joins, or gains or
-//! loses its Admin API.
+//! Keeps each node in the right step when a group changes under an operation: a node joins, or
+//! gains or loses its Admin API.
 //!
-//! An Admin API must not accept a configuration that some node cannot run. So in a removal, the nodes
-//! with an Admin API drop the plugin first, and after an abort they get it back last. The nodes of one
-//! step act in any order, so the two kinds of node need separate steps.
+//! An Admin API must not accept a configuration that some node cannot run. So in a removal, the
+//! nodes with an Admin API drop the plugin first, and after an abort they get it back last. The
+//! nodes of one step act in any order, so the two kinds of node need separate steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use super::model::{
 };
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
 
-/// Adds a node that joins during an operation to the last open step that changes what runs. Its agent
-/// stages and preflights on its own before it enables.
+/// Adds a node that joins during an operation to the last open step that changes what runs. Its
+/// agent stages and preflights on its own before it enables.
 pub(super) fn add_joining_node(
     operation: &mut Operation,
     nodes: &BTreeMap<NodeId, Node>,
@@ -31,8 +31,8 @@ pub(super) fn add_joining_node(
     }
 
     for &kind in steps_to_join(operation) {
-        // Check each kind by itself: a readmitted node may be in the purge step already, but run the
-        // plugin that its wave has dropped.
+        // Check each kind by itself: a readmitted node may be in the purge step already, but run
+        // the plugin that its wave has dropped.
         if operation
             .steps
             .iter()
@@ -82,8 +82,8 @@ pub(super) fn reorder_node(
     });
 }
 
-/// Moves `node` among the waves of `kind`, so that every node that `goes_early` precedes the others.
-/// A node that is already dispatched stays where it is.
+/// Moves `node` among the waves of `kind`, so that every node that `goes_early` precedes the
+/// others. A node that is already dispatched stays where it is.
 fn move_between_waves(
     steps: &mut Vec<Step>,
     kind: StepKind,
@@ -121,8 +121,8 @@ fn move_between_waves(
     }
 }
 
-/// Sorts the waves of a removal that is about to begin, so that nodes with an Admin API drop the plugin
-/// first. The leader may have expanded the steps before it knew which nodes have one.
+/// Sorts the waves of a removal that is about to begin, so that nodes with an Admin API drop the
+/// plugin first. The leader may have expanded the steps before it knew which nodes have one.
 pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<NodeId, Node>) {
     let is_wave = |step: &Step| step.kind == StepKind::Disable;
     let is_out_of_order = steps
@@ -157,7 +157,8 @@ pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<Node
     steps.splice(first_index..first_index, sorted_steps);
 }
 
-/// Adds the node to the step after `index` if that is of the same kind, and else to a new step there.
+/// Adds the node to the step after `index` if that is of the same kind, and else to a new step
+/// there.
 fn add_after_step(steps: &mut Vec<Step>, index: usize, node: &NodeId) {
     let Step { kind, wave, .. } = steps[index];
     match steps.get_mut(index + 1) {

@@ -17,8 +17,8 @@
 //!    silently drops a field that it does not know.
 //! 4. **Audit texts count as format.** Every member computes the audit log's hash chain itself, so
 //!    the result of a `verb` or `detail` method changes only with a feature level.
-//! 5. **Collections are ordered** (`BTreeMap`, never `HashMap`), so that the same log gives the same
-//!    state on every member.
+//! 5. **Collections are ordered** (`BTreeMap`, never `HashMap`), so that the same log gives the
+//!    same state on every member.
 //!
 //! The rules also cover the types of `kctl_shared` that these types contain. The end-to-end tests
 //! `released::` open the data of each release, which is in `tests/released`.

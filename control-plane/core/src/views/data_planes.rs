@@ -1,8 +1,8 @@
 //! Warns about data planes that no longer get their configuration.
 //!
-//! In Kong's hybrid mode, a data plane gets its configuration from a Kong control plane. It is *lost*
-//! if it is cut off from that control plane, or incompatible with it. Only the control plane knows
-//! this, so the warning comes from the report of another node than the one that it is about.
+//! In Kong's hybrid mode, a data plane gets its configuration from a Kong control plane. It is
+//! *lost* if it is cut off from that control plane, or incompatible with it. Only the control plane
+//! knows this, so the warning comes from the report of another node than the one that it is about.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,8 @@ pub(super) fn find_lost_planes<'a>(
         }
     }
 
-    // The remaining data planes have no agent, so their control plane shows them. They cannot be told
-    // from machines that no longer exist, so only recent losses count.
+    // The remaining data planes have no agent, so their control plane shows them. They cannot be
+    // told from machines that no longer exist, so only recent losses count.
     for report in reports.into_values().filter(|report| report.plane.recent) {
         let condition = describe_loss(&report.plane.name, &report);
         conditions
@@ -49,8 +49,8 @@ pub(super) fn find_lost_planes<'a>(
     conditions
 }
 
-/// Collects the lost data planes of all running control planes. Control planes that share a database
-/// report the same data planes, and the map keeps one report of each.
+/// Collects the lost data planes of all running control planes. Control planes that share a
+/// database report the same data planes, and the map keeps one report of each.
 fn collect_reports_by_plane_id<'a>(sources: &ViewSources<'a>) -> BTreeMap<&'a str, LossReport<'a>> {
     let mut reports = BTreeMap::new();
     for (node, kong) in reported_kongs(sources) {

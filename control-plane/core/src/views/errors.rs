@@ -1,7 +1,7 @@
 //! Adds uncaught plugin errors and other harm to the view of a node.
 //!
-//! An error is *ongoing* until it stops, or a later change ends it. For an ongoing error, and for harm,
-//! the view suggests a command that undoes kctl's last change before it.
+//! An error is *ongoing* until it stops, or a later change ends it. For an ongoing error, and for
+//! harm, the view suggests a command that undoes kctl's last change before it.
 
 use kctl_shared::attention::{UNDO_SEPARATOR, group_flag};
 use kctl_shared::codes::Code;
@@ -20,7 +20,8 @@ use crate::state::history::Revision;
 use crate::state::model::{Group, Target};
 use crate::state::operation::{OperationKind, Phase};
 
-/// Milliseconds by which the time of an error may be off: agents sample their logs, and clocks differ.
+/// Milliseconds by which the time of an error may be off: agents sample their logs, and clocks
+/// differ.
 const CLOCK_MARGIN_MS: u64 = 3_000;
 /// An agent reports an ongoing error more often than this.
 const REPORT_INTERVAL_MS: u64 = 8_000;
@@ -75,7 +76,8 @@ impl ViewSources<'_> {
                 .iter()
                 .find(|(name, _)| name.as_str() == error.plugin);
             let loaded = managed_plugin.and_then(|(_, plugin)| plugin.loaded.as_ref());
-            // Agents also report the errors of former releases. For an unmanaged plugin, both sides are `None`.
+            // Agents also report the errors of former releases. For an unmanaged plugin, both sides
+            // are `None`.
             if loaded.map(|release| release.digest) != error.release {
                 continue;
             }
@@ -156,7 +158,8 @@ impl ViewSources<'_> {
         last_change.undo_command
     }
 
-    /// When the errors began, unless they have ended: by time, with a change of configurations, a rollback or a reload.
+    /// When the errors began, unless they have ended: by time, with a change of configurations, a
+    /// rollback or a reload.
     fn ongoing_since(
         &self,
         node: &NodeId,
@@ -175,7 +178,8 @@ impl ViewSources<'_> {
         Some(first)
     }
 
-    /// Whether a rollback or a reload has taken effect since `node_time`, which is on the node's clock.
+    /// Whether a rollback or a reload has taken effect since `node_time`, which is on the node's
+    /// clock.
     fn has_reverted_or_reloaded_since(
         &self,
         node: &NodeId,
@@ -194,7 +198,8 @@ impl ViewSources<'_> {
                 .is_some_and(|at| since <= at && at.plus_ms(CLEAN_AFTER_RELOAD_MS) <= self.now)
     }
 
-    /// The command that undoes kctl's last change of the plugin or its configurations before `began_at`.
+    /// The command that undoes kctl's last change of the plugin or its configurations before
+    /// `began_at`.
     fn suggest_fix(
         &self,
         name: &GroupName,
@@ -224,7 +229,8 @@ impl ViewSources<'_> {
         let history = managed_plugin
             .and_then(|plugin| group.history.get(plugin))
             .map_or(&[][..], Vec::as_slice);
-        // Blame the last revision before the error, if it configures the plugin and is newer than its release.
+        // Blame the last revision before the error, if it configures the plugin and is newer than
+        // its release.
         let suspect_revision = group
             .configs
             .revisions

@@ -7,8 +7,8 @@ use kctl_shared::proto::v1;
 use super::ViewSources;
 
 impl ViewSources<'_> {
-    /// Lists the failed starts, except those with a release that the group no longer has: the next start of
-    /// such a container gets another release.
+    /// Lists the failed starts, except those with a release that the group no longer has: the next
+    /// start of such a container gets another release.
     pub(super) fn failed_starts(&self, group: &GroupName) -> Vec<v1::FailedStartView> {
         let starts = self
             .fleet

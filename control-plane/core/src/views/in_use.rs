@@ -1,5 +1,5 @@
-//! Finds plugins that are in use but missing on nodes without an Admin API. Such nodes cannot ask which plugins their
-//! database uses, but other nodes of the same database can.
+//! Finds plugins that are in use but missing on nodes without an Admin API. Such nodes cannot ask
+//! which plugins their database uses, but other nodes of the same database can.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! The view of a group, and the conditions of a node that is held, being decommissioned or rejected, or
-//! that has *leftovers*: plugins that were removed from its group without it.
+//! The view of a group, and the conditions of a node that is held, being decommissioned or
+//! rejected, or that has *leftovers*: plugins that were removed from its group without it.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
@@ -125,7 +125,8 @@ fn describe_leaving(id: &NodeId, leaving: &Decommissioning, fleet: &Fleet) -> St
     message
 }
 
-/// Conditions for plugins that are left over on the node, and for configurations that refer to a leftover plugin.
+/// Conditions for plugins that are left over on the node, and for configurations that refer to a
+/// leftover plugin.
 pub(super) fn leftover_conditions(
     state: &ClusterState,
     id: &NodeId,

@@ -165,7 +165,8 @@ impl ViewSources<'_> {
         if !is_installed {
             return true;
         }
-        // The report may be older than the install or adoption, so only the agent's explicit refusal counts.
+        // The report may be older than the install or adoption, so only the agent's explicit
+        // refusal counts.
         self.fleet
             .status(id)
             .and_then(|status| status.plugins.get(name)?.failure.as_ref())

@@ -1,8 +1,8 @@
 //! Shows what clients get from the former release and from the new one, side by side.
 //!
-//! The new side is the traffic of the changed nodes since each loaded the release. The old side is the
-//! traffic of the other nodes during the same time. If no other node is left, it is the changed nodes'
-//! own traffic from before.
+//! The new side is the traffic of the changed nodes since each loaded the release. The old side is
+//! the traffic of the other nodes during the same time. If no other node is left, it is the changed
+//! nodes' own traffic from before.
 
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
@@ -42,8 +42,8 @@ impl Sample<'_> {
 }
 
 impl ViewSources<'_> {
-    /// The old side and the new one, from the first reload of an install or upgrade until it ends or
-    /// rolls back.
+    /// The old side and the new one, from the first reload of an install or upgrade until it ends
+    /// or rolls back.
     pub(super) fn traffic(
         &self,
         operation: &Operation,

@@ -1,5 +1,5 @@
-//! Words the warnings that a person should see before an operation changes anything. Each `warn_of_`
-//! function returns one sentence, or `None` if its case does not apply.
+//! Words the warnings that a person should see before an operation changes anything. Each
+//! `warn_of_` function returns one sentence, or `None` if its case does not apply.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use crate::rollout::fleet::Liveness;
 use crate::state::operation::{Operation, OperationKind};
 
 impl ViewSources<'_> {
-    /// A sentence about the nodes that the operation will wait for, one for each clone, and one for each check that
-    /// cannot be made.
+    /// A sentence about the nodes that the operation will wait for, one for each clone, and one for
+    /// each check that cannot be made.
     pub fn warnings(&self, operation: &Operation) -> Vec<String> {
         let mut nodes = operation.nodes();
         nodes.retain(|node| {
@@ -92,7 +92,8 @@ impl ViewSources<'_> {
         Some(warning.to_owned())
     }
 
-    /// Without a database, people take their own configurations out before a removal, so kctl has no copy of them.
+    /// Without a database, people take their own configurations out before a removal, so kctl has
+    /// no copy of them.
     fn warn_of_unrestored_configs(&self, operation: &Operation) -> Option<String> {
         let undoes_removal = operation.undo_to.is_some() && operation.previous.is_none();
         let has_database = self
@@ -108,8 +109,8 @@ impl ViewSources<'_> {
         ))
     }
 
-    /// Warns if kctl takes over a plugin in Go. A plugin server that Kong started is a child of its first
-    /// worker, so kctl cannot keep it for the other old workers.
+    /// Warns if kctl takes over a plugin in Go. A plugin server that Kong started is a child of its
+    /// first worker, so kctl cannot keep it for the other old workers.
     fn warn_of_replaced_servers(
         &self,
         operation: &Operation,
@@ -143,7 +144,8 @@ impl ViewSources<'_> {
                 .any(|found| found.plugin == *plugin && found.external)
     }
 
-    /// The warning about nodes whose Kong would serve requests without the plugin while its server is down.
+    /// The warning about nodes whose Kong would serve requests without the plugin while its server
+    /// is down.
     pub fn warn_of_skipped_plugin(
         &self,
         operation: &Operation,

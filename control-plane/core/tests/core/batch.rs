@@ -1,4 +1,5 @@
-//! Tests batches: operations that begin together or not at all, and then all succeed or all roll back.
+//! Tests batches: operations that begin together or not at all, and then all succeed or all roll
+//! back.
 
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::rollout::{self, runbook};
@@ -28,7 +29,8 @@ fn batch_operation(world: &World, plugin: &str) -> Operation {
     }
 }
 
-/// A world that has just begun to install `golden`, and a batch that installs its release as `plugins`.
+/// A world that has just begun to install `golden`, and a batch that installs its release as
+/// `plugins`.
 fn world_and_batch(plugins: &[&str]) -> (World, Vec<Operation>) {
     let mut world = World::new(1, 4);
     world.install("1.0.0");

@@ -1,5 +1,5 @@
-//! Tests managed plugin configurations: their revisions, the one node that writes them to Kong, and the
-//! watch on traffic afterwards.
+//! Tests managed plugin configurations: their revisions, the one node that writes them to Kong, and
+//! the watch on traffic afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -186,8 +186,9 @@ fn denials(count: u64) -> Counts {
     }
 }
 
-/// Runs the watch of a revision that Kong gets in [`REVISION_SECOND`], and that its workers have 10 seconds
-/// later. `answers` gives the answers in each slice of a second. `report_offset` shifts the reports by some slices.
+/// Runs the watch of a revision that Kong gets in [`REVISION_SECOND`], and that its workers have 10
+/// seconds later. `answers` gives the answers in each slice of a second. `report_offset` shifts the
+/// reports by some slices.
 fn run_watch(report_offset: u64, answers: impl Fn(u64) -> Counts) -> WatchOutcome {
     let mut cluster = Cluster::new();
     let mut traffic = TrafficReport {

@@ -1,4 +1,5 @@
-//! Tests that a rollout waits, and does not blame the release, while Kong cannot reach its database.
+//! Tests that a rollout waits, and does not blame the release, while Kong cannot reach its
+//! database.
 
 use kctl_core::rollout::traffic::verdict::measure_baseline;
 use kctl_core::state::operation::{Phase, Policy};

@@ -1,4 +1,5 @@
-//! Tests that old operations lose their per-node details, also in a state that is loaded from a snapshot.
+//! Tests that old operations lose their per-node details, also in a state that is loaded from a
+//! snapshot.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use crate::world::World;
 
 const NODES: usize = 4;
 
-/// Runs more upgrades than keep their details; every fourth one fails. Also returns a copy of each operation
-/// from the moment at which it ended.
+/// Runs more upgrades than keep their details; every fourth one fails. Also returns a copy of each
+/// operation from the moment at which it ended.
 fn run_many_upgrades() -> (World, BTreeMap<OperationId, Operation>) {
     let mut world = World::new(13, NODES);
     let mut originals = BTreeMap::new();

@@ -1,5 +1,6 @@
-//! Tests ephemeral nodes (*pods*): what operations do when they go, which agent may take a name, and that
-//! they leave nothing behind in the state. The first pod of an install is its *canary*, the first wave.
+//! Tests ephemeral nodes (*pods*): what operations do when they go, which agent may take a name,
+//! and that they leave nothing behind in the state. The first pod of an install is its *canary*,
+//! the first wave.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +54,8 @@ fn pods_with_plugin(names: &[&str]) -> Pods {
     pods
 }
 
-/// For each pod in turn: runs the operation until its spec enables the release, then ends the pod with `cause`.
+/// For each pod in turn: runs the operation until its spec enables the release, then ends the pod
+/// with `cause`.
 fn end_canaries(pods: &mut Pods, names: &[&str], cause: Departure) {
     for name in names {
         pods.run_until(|pods| pods.is_enabled_on(name));
@@ -347,8 +349,8 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
     ));
 }
 
-/// Lets the pods with these numbers replace each other. Two run at a time, and every fourth one falls silent
-/// instead of saying goodbye.
+/// Lets the pods with these numbers replace each other. Two run at a time, and every fourth one
+/// falls silent instead of saying goodbye.
 fn replace_pods(pods: &mut Pods, numbers: std::ops::Range<usize>) {
     for n in numbers {
         let name = format!("pod-{n:05}");
@@ -382,7 +384,8 @@ fn replace_pods(pods: &mut Pods, numbers: std::ops::Range<usize>) {
     }
 }
 
-/// A group that `count` pods have passed through: at rest, during a paused install, and during a removal that still waits.
+/// A group that `count` pods have passed through: at rest, during a paused install, and during a
+/// removal that still waits.
 fn after_churn(count: usize) -> Pods {
     let mut pods = Pods::new(&["pod-00000", "pod-00001"]);
     let ttl_ms = 1 << 40;
@@ -481,8 +484,8 @@ fn pods_that_came_and_went_leave_nothing_behind() {
 
 #[test]
 fn a_silent_pod_makes_the_result_partial_unless_its_supervised_agent_hung_up() {
-    // A supervised agent that hangs up has ended with its Kong. After a timeout, or without supervision, the
-    // Kong may still serve.
+    // A supervised agent that hangs up has ended with its Kong. After a timeout, or without
+    // supervision, the Kong may still serve.
     for (is_supervised, closed_after_ms, is_partial) in
         [(true, 0, false), (true, 10_000, true), (false, 0, true)]
     {

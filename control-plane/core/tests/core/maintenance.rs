@@ -1,5 +1,5 @@
-//! Tests how operations deal with changes to nodes and groups: holds, maintenance windows, decommissioning,
-//! readmission of agents, and nodes that gain or lose their Admin API.
+//! Tests how operations deal with changes to nodes and groups: holds, maintenance windows,
+//! decommissioning, readmission of agents, and nodes that gain or lose their Admin API.
 //!
 //! `SUPERSEDED` is the rejection of a command that was decided on an older state.
 
@@ -450,7 +450,8 @@ fn an_outdated_dispatch_is_rejected_for_held_and_already_dispatched_nodes() {
     );
 }
 
-/// The nodes of the operation's open steps of a kind, in order. Asserts that they name all nine nodes.
+/// The nodes of the operation's open steps of a kind, in order. Asserts that they name all nine
+/// nodes.
 fn nodes_by_open_wave(world: &World, kind: StepKind) -> Vec<Vec<NodeId>> {
     let steps = world
         .operation()
@@ -464,7 +465,8 @@ fn nodes_by_open_wave(world: &World, kind: StepKind) -> Vec<Vec<NodeId>> {
     order
 }
 
-/// Asserts that each of the `earlier` nodes is in an earlier open wave than each of the `later` ones.
+/// Asserts that each of the `earlier` nodes is in an earlier open wave than each of the `later`
+/// ones.
 #[track_caller]
 fn assert_wave_order(world: &World, kind: StepKind, earlier: &[usize], later: &[usize]) {
     let waves = nodes_by_open_wave(world, kind);
@@ -576,7 +578,8 @@ fn a_barrier_is_rejected_if_it_came_to_need_a_scan_after_the_decision() {
     };
     world.try_propose(settle).unwrap();
 
-    // The next nodes have an Admin API, so the barrier needs no scan. They disappear before the command is applied.
+    // The next nodes have an Admin API, so the barrier needs no scan. They disappear before the
+    // command is applied.
     let advance = |scanned| Command::AdvanceCursor {
         operation: operation.clone(),
         from,

@@ -1,5 +1,6 @@
-//! The fixture for ephemeral nodes: a group of *pods* that the test starts, restarts, silences and ends by
-//! name. Unlike those of [`World`], their agents reach their specs at once. Contains no tests.
+//! The fixture for ephemeral nodes: a group of *pods* that the test starts, restarts, silences and
+//! ends by name. Unlike those of [`World`], their agents reach their specs at once. Contains no
+//! tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

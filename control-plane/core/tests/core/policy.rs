@@ -1,5 +1,6 @@
-//! Tests the policy of an operation (bakes, pauses, reactions to failures) and the interventions of people
-//! (pause, retry, excuse, abort): all of them together under chaos, and then each rule by itself.
+//! Tests the policy of an operation (bakes, pauses, reactions to failures) and the interventions of
+//! people (pause, retry, excuse, abort): all of them together under chaos, and then each rule by
+//! itself.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ fn start_install(seed: u64, nodes: usize, policy: Policy) -> World {
     world
 }
 
-/// Starts an install on six nodes, and runs it until the first wave bakes. Also returns that wave's node.
+/// Starts an install on six nodes, and runs it until the first wave bakes. Also returns that wave's
+/// node.
 fn start_baking() -> (World, usize) {
     let policy = Policy {
         bake_ms: 60_000,
@@ -298,7 +300,8 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     world.run(100);
     world.assert_running_everywhere("1.0.0");
 
-    // A removal that ended without a node is still carried out there later. Only then is the leftover forgotten.
+    // A removal that ended without a node is still carried out there later. Only then is the
+    // leftover forgotten.
     world.freeze(2);
     world.remove();
     world.run_until("waiting", |world| world.is_waiting_for("AGENT_UNREACHABLE"));
@@ -308,7 +311,8 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     assert!(world.operation().is_partial());
     assert!(world.has_loaded(2));
 
-    // While the plugin is left over on a node, it can be configured through it. Conditions report such configurations.
+    // While the plugin is left over on a node, it can be configured through it. Conditions report
+    // such configurations.
     let condition = |node: &str, code: &str| (node.to_owned(), code.to_owned());
     let leftover = condition("n2", "LEFT_OVER");
     let references = ["n0", "n1"].map(|scanner| condition(scanner, "REFERENCED_AFTER_REMOVAL"));

@@ -1,5 +1,5 @@
-//! Tests that every kind of operation ends correctly when single steps fail once, including the steps of
-//! its rollback, and when every command arrives twice.
+//! Tests that every kind of operation ends correctly when single steps fail once, including the
+//! steps of its rollback, and when every command arrives twice.
 
 use kctl_core::state::operation::StepKind::{
     Disable, Enable, Preflight, Purge, Restore, Stage, Unstage,
@@ -69,8 +69,8 @@ fn assert_completed(world: &World, scenario: Scenario) {
     }
 }
 
-/// The scenario, the steps that fail once in it, and how it ends under `--on-failure rollback`. A removal
-/// and a rollback retry a failed node instead.
+/// The scenario, the steps that fail once in it, and how it ends under `--on-failure rollback`. A
+/// removal and a rollback retry a failed node instead.
 const OUTCOMES: &[(Scenario, &[StepKind], Phase)] = &[
     (Scenario::Install, &[Stage], Phase::Failed),
     (Scenario::Install, &[Preflight], Phase::Failed),

@@ -1,6 +1,7 @@
 //! Tests removals that pause after one of their steps (`--step`, the policy's `stop_after`).
 //!
-//! A removal deletes the plugin's entities (*detach*), unloads it (*disable*), and deletes its files (*purge*).
+//! A removal deletes the plugin's entities (*detach*), unloads it (*disable*), and deletes its
+//! files (*purge*).
 
 use kctl_core::rollout;
 use kctl_core::state::Command;

@@ -1,7 +1,8 @@
 //! Tests how the waves of an install wait for traffic, and stop at harm.
 //!
-//! A model agent reports two things, which a test sets separately: its *watch* (the requests and Lua errors
-//! since it loaded the release), and the answers that go into its timeline. `verdict.rs` tests the statistics.
+//! A model agent reports two things, which a test sets separately: its *watch* (the requests and
+//! Lua errors since it loaded the release), and the answers that go into its timeline. `verdict.rs`
+//! tests the statistics.
 
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};

@@ -1,4 +1,5 @@
-//! Tests the undo of a removal, the history that it is based on, and the checks on pins and downgrades.
+//! Tests the undo of a removal, the history that it is based on, and the checks on pins and
+//! downgrades.
 
 use kctl_core::state::history::KEPT_REVISIONS;
 use kctl_core::state::operation::{OperationKind, Phase};
@@ -43,7 +44,8 @@ fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
                     "no entities are left to re-create"
                 );
             }
-            // Aborted, or a node failed, before anything was re-created: the undo can be tried again.
+            // Aborted, or a node failed, before anything was re-created: the undo can be tried
+            // again.
             _ => {
                 world.assert_plugin_gone();
                 assert_eq!(world.history().last().unwrap().entities.len(), 2);

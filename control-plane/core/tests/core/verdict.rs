@@ -1,9 +1,9 @@
 //! Measures how often the verdict on traffic is wrong, in seeded rollouts on three nodes.
 //! `docs/traffic.md` quotes these figures.
 //!
-//! A [`Scenario`] describes the traffic. A [`Rollout`] draws the nodes' timelines from it, and reloads
-//! node 0 as the first wave, then nodes 1 and 2 as the second. The leader's own rules choose the peers,
-//! judge the nodes, and end each watch.
+//! A [`Scenario`] describes the traffic. A [`Rollout`] draws the nodes' timelines from it, and
+//! reloads node 0 as the first wave, then nodes 1 and 2 as the second. The leader's own rules
+//! choose the peers, judge the nodes, and end each watch.
 
 use std::ops::Range;
 
@@ -146,7 +146,8 @@ impl Scenario {
         }
     }
 
-    /// What requests get at `now` on a node that has run the release for `release_age_ms`, if at all.
+    /// What requests get at `now` on a node that has run the release for `release_age_ms`, if at
+    /// all.
     fn service_at(&self, now: u64, release_age_ms: Option<u64>) -> Service {
         let mut service = self.usual;
         let (trouble, trouble_time) = &self.trouble;

@@ -1,8 +1,10 @@
-//! The fixture of most tests: one group of model agents around the real `apply`, `node_spec` and `plan`.
+//! The fixture of most tests: one group of model agents around the real `apply`, `node_spec` and
+//! `plan`.
 //!
-//! The nodes are `n0`, `n1`, …, and every third one has no Admin API. The only plugin is `golden`, and an
-//! *entity* is one of its configurations in Kong. In each *round*, every agent takes one small step and
-//! reports, and then the leader plans. Each command is checked against the invariants.
+//! The nodes are `n0`, `n1`, …, and every third one has no Admin API. The only plugin is `golden`,
+//! and an *entity* is one of its configurations in Kong. In each *round*, every agent takes one
+//! small step and reports, and then the leader plans. Each command is checked against the
+//! invariants.
 //!
 //! A typical test
 //!
@@ -90,8 +92,8 @@ pub struct World {
     removal_to_undo: Option<Revision>,
     /// Method of the next install.
     pub method: Method,
-    /// Policy of the next operation. The world overrides the waves, `max_parallel`, `max_failures` and the
-    /// node deadline.
+    /// Policy of the next operation. The world overrides the waves, `max_parallel`, `max_failures`
+    /// and the node deadline.
     pub policy: Policy,
 }
 
@@ -268,7 +270,8 @@ impl World {
             .any(|wait| wait.reason.as_str() == reason)
     }
 
-    /// Runs rounds until the condition holds, and panics if it never does. `description` names it in the panic.
+    /// Runs rounds until the condition holds, and panics if it never does. `description` names it
+    /// in the panic.
     #[track_caller]
     pub fn run_until(&mut self, description: &str, mut condition: impl FnMut(&Self) -> bool) {
         for _ in 0..MAX_ROUNDS {
@@ -360,21 +363,23 @@ impl World {
         self.finish_despite_faults();
     }
 
-    /// Runs the operation to its end, and does whatever it needs from a person. Afterwards `plan` must have
-    /// nothing left to propose.
+    /// Runs the operation to its end, and does whatever it needs from a person. Afterwards `plan`
+    /// must have nothing left to propose.
     pub fn finish_despite_faults(&mut self) {
         for _ in 0..MAX_OPERATION_ROUNDS {
             if self.phase().has_ended() {
                 break;
             }
-            // A removal that waits because entities keep being re-created continues once they are deleted by hand.
+            // A removal that waits because entities keep being re-created continues once they are
+            // deleted by hand.
             if self.is_waiting_for("ENTITY_RECREATED") {
                 self.delete_entities();
             }
             self.continue_if_paused();
             self.run(1);
         }
-        // A node with a leftover plugin keeps it while entities of it exist, so delete those by hand.
+        // A node with a leftover plugin keeps it while entities of it exist, so delete those by
+        // hand.
         if self
             .state
             .groups

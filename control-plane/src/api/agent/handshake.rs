@@ -3,7 +3,8 @@
 //! The checks run in this order:
 //!
 //! 1. The certificate belongs to the node that the agent names.
-//! 2. The agent follows this cluster's epoch, and has seen no later generation than the cluster has.
+//! 2. The agent follows this cluster's epoch, and has seen no later generation than the cluster
+//!    has.
 //! 3. The agent is the installation that is registered for the node, or a new ephemeral node.
 //! 4. The agent is not a clone of a connected one.
 
@@ -68,7 +69,8 @@ impl AgentStream {
             Timestamp::now(),
         )?;
 
-        // Register only now, so that an agent that fails a check above does not change the cluster's state.
+        // Register only now, so that an agent that fails a check above does not change the
+        // cluster's state.
         let identity = Identity {
             group,
             nonce: hello.install_nonce,

@@ -1,7 +1,8 @@
 //! Turns a requested change of plugin configurations into a new revision.
 //!
 //! The leader compares the request with Kong, seals the resulting set, and commits a revision that
-//! refers to it. Agents change Kong afterwards. If another request commits first, all this is retried.
+//! refers to it. Agents change Kong afterwards. If another request commits first, all this is
+//! retried.
 
 use kctl_kong_config::{Entry, exchange};
 use kctl_shared::codes::Code;
@@ -33,7 +34,8 @@ pub(super) struct ConfigUpdate {
     /// The revision that an undo restores; 0 is the time before the first one.
     pub undo_to: Option<u32>,
     pub dry_run: bool,
-    /// Identifies the comparison that the user has seen. If it is empty, any comparison is accepted.
+    /// Identifies the comparison that the user has seen. If it is empty, any comparison is
+    /// accepted.
     pub fingerprint: String,
     /// The revision that must still be the newest, if any.
     pub base: Option<u32>,
@@ -62,7 +64,8 @@ impl Api {
         &self,
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
-        // Recognize a retry first: its own revision may have changed Kong, which would make its plan look out of date.
+        // Recognize a retry first: its own revision may have changed Kong, which would make its
+        // plan look out of date.
         if let Some(known) = self.known_revision(&update.group, &update.key) {
             return Ok(v1::ConfigsAccepted {
                 comparison: None,

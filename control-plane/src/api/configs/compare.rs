@@ -80,8 +80,8 @@ impl ComparedRequest {
 }
 
 impl Api {
-    /// Has an agent compare the request, applied to the newest revision, with Kong. With `list`, the
-    /// agent also lists the configurations.
+    /// Has an agent compare the request, applied to the newest revision, with Kong. With `list`,
+    /// the agent also lists the configurations.
     pub(super) async fn compare_with_kong(
         &self,
         group: GroupName,
@@ -132,7 +132,8 @@ impl Api {
         };
         let mut answer = self.ask_about_configs(&group, &question).await?;
 
-        // Put the skipped entries into both sets, so that they are kept and do not count as a change.
+        // Put the skipped entries into both sets, so that they are kept and do not count as a
+        // change.
         for set in [&mut answer.set, &mut question.stored] {
             set.entries.extend(skipped.iter().cloned());
             set.owned.extend(skipped_ids.iter().cloned());
@@ -146,7 +147,8 @@ impl Api {
         })
     }
 
-    /// Loads the set of the newest revision, and updates it with what has happened since it was stored.
+    /// Loads the set of the newest revision, and updates it with what has happened since it was
+    /// stored.
     async fn load_current_set(
         &self,
         group: &GroupName,
@@ -213,8 +215,8 @@ impl Api {
         })
     }
 
-    /// Rejects secret fields that their plugins do not have. Accepts those of plugins that are not enabled yet, or if no agent
-    /// can tell.
+    /// Rejects secret fields that their plugins do not have. Accepts those of plugins that are not
+    /// enabled yet, or if no agent can tell.
     pub(in crate::api) async fn check_secret_fields(
         &self,
         group: &GroupName,

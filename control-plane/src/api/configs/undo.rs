@@ -1,6 +1,7 @@
 //! Builds the update that restores an earlier revision of a group's plugin configurations.
 //!
-//! An undo is an ordinary update: it requests the entries of the earlier set, and prunes the others.
+//! An undo is an ordinary update: it requests the entries of the earlier set, and prunes the
+//! others.
 
 use std::collections::BTreeSet;
 
@@ -84,8 +85,8 @@ impl Api {
             current_set.forget(|entry| is_outdated(record, &entry.name, newest_at));
         });
 
-        // kctl did not create adopted configurations, so it does not delete them either. They go back
-        // to their values from before the adoption.
+        // kctl did not create adopted configurations, so it does not delete them either. They go
+        // back to their values from before the adoption.
         for (id, before_adoption) in current_set.adopted {
             let is_managed = current_set
                 .entries

@@ -1,7 +1,8 @@
-//! The leader's task that undoes harmful revisions of plugin configurations, as `kctl config undo` would.
+//! The leader's task that undoes harmful revisions of plugin configurations, as `kctl config undo`
+//! would.
 //!
-//! After a revision is applied, the leader watches the traffic and commits a verdict. The verdict is
-//! replicated, so a new leader continues the undo. If the undo fails, the task records why.
+//! After a revision is applied, the leader watches the traffic and commits a verdict. The verdict
+//! is replicated, so a new leader continues the undo. If the undo fails, the task records why.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,7 +14,8 @@ use crate::rollout::traffic::summary::OLDER_MEMBER;
 use crate::state::configs::ConfigRevision;
 use crate::views::{ViewSources, error};
 
-/// `pending_ids` has the ids of the configurations that the newest revision has yet to change in Kong.
+/// `pending_ids` has the ids of the configurations that the newest revision has yet to change in
+/// Kong.
 pub(super) fn config_view(
     listed: ListedConfig,
     suspended: &BTreeSet<String>,

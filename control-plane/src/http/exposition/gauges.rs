@@ -1,7 +1,7 @@
 //! Derives gauges from the newest status view, at each scrape.
 //!
-//! A sample is a pair of label values and a number. To count things, each one becomes a sample of 1,
-//! and [`sum_by_labels`] adds those with equal labels.
+//! A sample is a pair of label values and a number. To count things, each one becomes a sample of
+//! 1, and [`sum_by_labels`] adds those with equal labels.
 //!
 //! Every member reports the whole fleet, so a sum over members counts nodes twice.
 
@@ -20,7 +20,8 @@ use prometheus_client::metrics::MetricType;
 use crate::http::Gauges;
 use crate::stall;
 
-/// States that are exported even if no node has them, so that an alert can tell 0 from missing data.
+/// States that are exported even if no node has them, so that an alert can tell 0 from missing
+/// data.
 const NODE_STATES: &[NodeState; 4] = &[
     NodeState::Live,
     NodeState::Suspect,
@@ -332,8 +333,9 @@ impl Scrape {
     }
 }
 
-/// Group, plugin and version for each node that runs another release than the installed one, as it does during an upgrade.
-/// Like a plugin's view, this leaves out nodes that are leaving, and ephemeral nodes that are lost.
+/// Group, plugin and version for each node that runs another release than the installed one, as it
+/// does during an upgrade. Like a plugin's view, this leaves out nodes that are leaving, and
+/// ephemeral nodes that are lost.
 fn other_releases(view: &StatusView) -> impl Iterator<Item = [&str; 3]> {
     let installed: BTreeMap<_, _> = view
         .plugins
@@ -380,7 +382,8 @@ impl Writer<'_> {
         self.metric(MetricType::Gauge, name, help, labels, samples)
     }
 
-    /// Of samples with equal labels only the last is kept, because Prometheus rejects a whole scrape with a duplicate.
+    /// Of samples with equal labels only the last is kept, because Prometheus rejects a whole
+    /// scrape with a duplicate.
     fn metric<'v, const N: usize>(
         &mut self,
         kind: MetricType,

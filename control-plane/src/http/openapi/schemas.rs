@@ -71,7 +71,8 @@ impl Schemas {
     }
 }
 
-/// A request may leave out any field, but has no unknown one. An answer has all fields, and more in later versions.
+/// A request may leave out any field, but has no unknown one. An answer has all fields, and more in
+/// later versions.
 fn message_schema(message: &MessageDescriptor, directions: &BTreeSet<Direction>) -> Value {
     let properties: Map<_, _> = message
         .fields()

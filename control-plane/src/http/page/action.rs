@@ -3,7 +3,8 @@
 //! 1. `GET` shows a preview, which is the leader's answer to a dry run, and a form to confirm it.
 //! 2. `POST` repeats the dry run. If the plan is still the same, it makes the change.
 //!
-//! Both use the gRPC calls that kctl makes, with the viewer's credentials, so the same checks apply.
+//! Both use the gRPC calls that kctl makes, with the viewer's credentials, so the same checks
+//! apply.
 
 mod hold;
 mod operation;
@@ -67,7 +68,8 @@ pub(super) struct Preview {
     command: String,
     /// The page that the button was on.
     back: String,
-    /// What the person agrees to. If it differs at the time of the confirmation, they get the new preview.
+    /// What the person agrees to. If it differs at the time of the confirmation, they get the new
+    /// preview.
     terms: String,
     needs_reason: bool,
     /// A name that the person has to type.

@@ -49,7 +49,8 @@ impl<'a> Attention<'a> {
         }
     }
 
-    /// Drops the commands from the problems of operations, for a page whose cards show them already.
+    /// Drops the commands from the problems of operations, for a page whose cards show them
+    /// already.
     pub fn without_operation_commands(mut self) -> Self {
         for row in self.rows.iter_mut().filter(|row| row.operation.is_some()) {
             row.message = Advice::new(&clip(before_commands(&row.problem.message)));
@@ -110,7 +111,8 @@ pub(super) fn severity_badge(problem: &AttentionView) -> StateBadge<'_> {
     problem_badge(problem, &problem.severity)
 }
 
-/// The problems to show where there is room for `limit`. Every code gets a place before one gets a second.
+/// The problems to show where there is room for `limit`. Every code gets a place before one gets a
+/// second.
 pub(super) fn select_problems(view: &StatusView, limit: usize) -> Vec<&AttentionView> {
     let mut codes = BTreeSet::new();
     let (first, repeated): (Vec<_>, Vec<_>) = view

@@ -1,5 +1,5 @@
-//! The progress bar of an operation, and the bars of its timeline. They are SVG, because the content
-//! security policy allows no inline styles.
+//! The progress bar of an operation, and the bars of its timeline. They are SVG, because the
+//! content security policy allows no inline styles.
 
 use std::ops::Range;
 
@@ -47,7 +47,8 @@ impl Bar {
         bar
     }
 
-    /// A span of time on an axis. It is empty without a start, and reaches to the axis' end without an end.
+    /// A span of time on an axis. It is empty without a start, and reaches to the axis' end without
+    /// an end.
     pub fn span(axis: &Range<u64>, tone: Tone, start: Option<u64>, end: Option<u64>) -> Self {
         let duration = axis.end.saturating_sub(axis.start).max(1);
         let position =

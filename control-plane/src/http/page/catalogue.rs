@@ -1,5 +1,5 @@
-//! The table of installed plugins with their progress, and of plugins that were put on nodes without
-//! kctl. It is the page `/plugins`, and a part of the overview.
+//! The table of installed plugins with their progress, and of plugins that were put on nodes
+//! without kctl. It is the page `/plugins`, and a part of the overview.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,8 @@ impl<'a> Catalogue<'a> {
     }
 }
 
-/// The beginning of a digest, enough to tell releases apart. The tooltip and the API have all of it.
+/// The beginning of a digest, enough to tell releases apart. The tooltip and the API have all of
+/// it.
 pub(super) fn short_digest(digest: &str) -> &str {
     let digest = digest.strip_prefix("sha256:").unwrap_or(digest);
     digest.get(..SHORT_DIGEST_CHARS).unwrap_or(digest)

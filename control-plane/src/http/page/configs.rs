@@ -1,6 +1,7 @@
 //! The configurations of a plugin in Kong, and how they differ from what kctl stored.
 //!
-//! An agent reads them from Kong for each request, in the viewer's name and with secret values hidden.
+//! An agent reads them from Kong for each request, in the viewer's name and with secret values
+//! hidden.
 
 use askama::Template;
 use kctl_shared::codes::{Code, Topic};

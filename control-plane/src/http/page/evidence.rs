@@ -1,7 +1,8 @@
 //! Compares the traffic of the former release with that of the new one.
 //!
-//! Each *side* is one row of the table: its figures, and a small chart with one column for each time
-//! step. The charts show requests per node on one scale, so that sides of different size compare.
+//! Each *side* is one row of the table: its figures, and a small chart with one column for each
+//! time step. The charts show requests per node on one scale, so that sides of different size
+//! compare.
 
 use askama::Template;
 use kctl_shared::evidence::{self, COLUMNS, TrafficRow};

@@ -1,4 +1,5 @@
-//! Builds the URLs of the dashboard's pages. Names are percent-encoded, so that each stays one segment.
+//! Builds the URLs of the dashboard's pages. Names are percent-encoded, so that each stays one
+//! segment.
 
 use std::fmt::Display;
 

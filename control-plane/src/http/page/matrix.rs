@@ -55,7 +55,8 @@ impl<'a> Matrix<'a> {
         let mut installed = Reach::all(&view.plugins, &view.nodes);
         installed.retain(|reach| groups.contains(&reach.plugin.group));
 
-        // Rank each plugin by its worst state on these nodes. The least healthy ones get the columns.
+        // Rank each plugin by its worst state on these nodes. The least healthy ones get the
+        // columns.
         let healthy = urgency(Tone::Good);
         let mut ranks: BTreeMap<&str, u8> = installed
             .iter()

@@ -1,5 +1,5 @@
-//! Points in time and durations. The page shows times in UTC; the script makes them relative, except in logs and on axes, and
-//! turns those marked `data-elapsed` into running clocks.
+//! Points in time and durations. The page shows times in UTC; the script makes them relative,
+//! except in logs and on axes, and turns those marked `data-elapsed` into running clocks.
 
 use askama::Template;
 use prost_types::Timestamp;

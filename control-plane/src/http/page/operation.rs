@@ -64,7 +64,8 @@ struct Wait<'a> {
 
 impl Progress {
     fn new(operation: &OperationView) -> Self {
-        // Once nodes are being changed, their number is the progress. The quick steps before would fill the bar.
+        // Once nodes are being changed, their number is the progress. The quick steps before would
+        // fill the bar.
         let is_enabling = current_step(operation).is_some_and(|step| step.name == StepKind::Enable);
         let mut steps: Vec<&StepView> = operation
             .steps

@@ -16,7 +16,8 @@ pub(super) struct Paging {
 }
 
 impl Paging {
-    /// Returns the items of the requested page. A number out of range gives the first or the last page.
+    /// Returns the items of the requested page. A number out of range gives the first or the last
+    /// page.
     pub fn paginate<T>(items: Vec<T>, size: usize, request: &PageRequest) -> (Vec<T>, Self) {
         let total = items.len();
         let pages = total.div_ceil(size).max(1);

@@ -27,7 +27,8 @@ use crate::access::Caller;
 use crate::http::viewer::{Credentials, Viewer};
 use crate::http::{HandlerState, MemberReads};
 
-/// A page waits this long for a part that comes from the leader or from Kong, and then shows the rest.
+/// A page waits this long for a part that comes from the leader or from Kong, and then shows the
+/// rest.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// A live page asks for such a part again after this time.
 const MAX_AGE: Duration = Duration::from_secs(30);
@@ -96,7 +97,8 @@ impl FromRequestParts<Arc<HandlerState>> for PageRequest {
 
 type Connection = InterceptedService<Routes, Credentials>;
 
-/// Defines the methods that return a client of the member's own gRPC API, which acts for the viewer.
+/// Defines the methods that return a client of the member's own gRPC API, which acts for the
+/// viewer.
 macro_rules! clients {
     ($($name:ident: $client:ident),+) => { $(
         pub(super) fn $name(&self) -> $client<Connection> {
@@ -134,7 +136,8 @@ impl PageRequest {
             .state
             .reads
             .operation_outlines(limit.saturating_add(self.view.operations.len()), None);
-        // The view and the state are read at different moments, so an operation may have ended in only one of them.
+        // The view and the state are read at different moments, so an operation may have ended in
+        // only one of them.
         ended.retain(|o| {
             o.finished_at.is_some() && self.running_operations().all(|running| running.id != o.id)
         });

@@ -1,4 +1,5 @@
-//! Summary of the cluster: four tiles, one sentence for screen readers and the title of the browser tab.
+//! Summary of the cluster: four tiles, one sentence for screen readers and the title of the browser
+//! tab.
 //!
 //! No tile is green while the list of problems contains an error.
 

@@ -1,6 +1,8 @@
-//! Writes a message as the same JSON as its generated type does, which the `GET` routes and `kctl -o json` use.
+//! Writes a message as the same JSON as its generated type does, which the `GET` routes and
+//! `kctl -o json` use.
 //!
-//! Protobuf's own mapping differs: it leaves out absent fields instead of writing null, and varies the digits of a time.
+//! Protobuf's own mapping differs: it leaves out absent fields instead of writing null, and varies
+//! the digits of a time.
 
 use std::collections::BTreeMap;
 

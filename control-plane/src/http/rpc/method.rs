@@ -1,4 +1,5 @@
-//! The methods of `kctl.v1`, and the rules that give each its form in HTTP. The transcoder and the OpenAPI document share them.
+//! The methods of `kctl.v1`, and the rules that give each its form in HTTP. The transcoder and the
+//! OpenAPI document share them.
 
 use std::sync::LazyLock;
 
@@ -57,7 +58,8 @@ impl Method {
         )
     }
 
-    /// The field that a body other than JSON fills: the first one of the request, if it holds bytes.
+    /// The field that a body other than JSON fills: the first one of the request, if it holds
+    /// bytes.
     pub fn file_field(&self) -> Option<FieldDescriptor> {
         if self.descriptor.is_client_streaming() {
             return None;
@@ -65,7 +67,8 @@ impl Method {
         leading_bytes(&self.descriptor.input())
     }
 
-    /// The fields that the query may set: the strings beside a file. Other requests have all fields in the body.
+    /// The fields that the query may set: the strings beside a file. Other requests have all fields
+    /// in the body.
     pub fn query_fields(&self) -> Vec<FieldDescriptor> {
         if self.file_field().is_none() {
             return Vec::new();

@@ -1,7 +1,7 @@
 //! Turns the body and query of a request into the messages of a call.
 //!
-//! The body is JSON: one message, or an array for a client's stream. A method that takes a file also
-//! accepts the raw file as the body, with its other fields in the query.
+//! The body is JSON: one message, or an array for a client's stream. A method that takes a file
+//! also accepts the raw file as the body, with its other fields in the query.
 
 use std::fmt::Display;
 
@@ -41,7 +41,8 @@ pub(super) async fn read(
     let mut messages = match (media_type(&head.headers).as_str(), method.file_field()) {
         ("" | JSON, _) if body.is_empty() => vec![DynamicMessage::new(method.descriptor.input())],
         (JSON, _) => parse_json(method, body).await?,
-        // curl labels the content of `--data-binary` as a form, so nearly any type counts as a file.
+        // curl labels the content of `--data-binary` as a form, so nearly any type counts as a
+        // file.
         (kind, Some(file)) if !kind.starts_with("multipart/") => {
             let mut message = DynamicMessage::new(method.descriptor.input());
             message.set_field(&file, Value::Bytes(body));
@@ -100,7 +101,8 @@ fn media_type(headers: &HeaderMap) -> String {
         .to_ascii_lowercase()
 }
 
-/// Reads one message, or the array of a client's stream. A large body takes long, so it uses another thread.
+/// Reads one message, or the array of a client's stream. A large body takes long, so it uses
+/// another thread.
 async fn parse_json(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
     let input = method.descriptor.input();
     let is_stream = method.descriptor.is_client_streaming();

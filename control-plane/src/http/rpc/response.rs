@@ -13,7 +13,8 @@ use super::Rejection;
 use super::json::MessageJson;
 use super::method::{BYTES, JSON_LINES, Method, Output};
 
-/// A line of a stream. The wrapper tells the stream's error from a message that has a field `error`.
+/// A line of a stream. The wrapper tells the stream's error from a message that has a field
+/// `error`.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Line<'a> {
@@ -40,7 +41,8 @@ pub(super) async fn write(
         )
             .into_response(),
         Output::Bytes(field) => {
-            // An error breaks the connection, so that no client takes a part of the file for all of it.
+            // An error breaks the connection, so that no client takes a part of the file for all of
+            // it.
             let pieces = whole_stream(first).map_ok(move |chunk| {
                 chunk
                     .get_field(&field)

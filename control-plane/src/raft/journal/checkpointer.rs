@@ -1,5 +1,5 @@
-//! The thread that writes full halves of the journal to sled, one after the other. A single thread handles all of them,
-//! because each new thread would allocate all of its memory again.
+//! The thread that writes full halves of the journal to sled, one after the other. A single thread
+//! handles all of them, because each new thread would allocate all of its memory again.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -50,7 +50,8 @@ impl Checkpointer {
         })
     }
 
-    /// Starts writing a half to sled while new records go to the other one. The previous half must be finished.
+    /// Starts writing a half to sled while new records go to the other one. The previous half must
+    /// be finished.
     ///
     /// # Errors
     /// If the thread has ended.
@@ -84,8 +85,8 @@ impl Checkpointer {
 
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        // The journal still has everything that sled did not store. Wait anyway: the next one to open the store needs
-        // it released.
+        // The journal still has everything that sled did not store. Wait anyway: the next one to
+        // open the store needs it released.
         if let Err(error) = self.wait_until_idle() {
             tracing::error!(%error, "cannot write the journal to sled; its records stay in the journal");
         }

@@ -1,4 +1,5 @@
-//! Passwords and tokens for rocks servers. Each comes from a file, and goes only to its own scheme, host and port.
+//! Passwords and tokens for rocks servers. Each comes from a file, and goes only to its own scheme,
+//! host and port.
 
 use std::path::PathBuf;
 
@@ -14,7 +15,8 @@ use reqwest::header::HeaderValue;
 pub struct Credentials(pub Vec<(Url, PathBuf)>);
 
 impl Credentials {
-    /// Whether an entry is meant for this server. One with the wrong scheme is not sent, but still marks the server as private.
+    /// Whether an entry is meant for this server. One with the wrong scheme is not sent, but still
+    /// marks the server as private.
     pub fn has_entry_for(&self, url: &Url) -> bool {
         let has_port = |server: &Url| {
             server.port() == url.port()
@@ -25,7 +27,8 @@ impl Credentials {
             .any(|(server, _)| server.host() == url.host() && has_port(server))
     }
 
-    /// The header `Authorization` for a request. Of several entries for a host, the longest matching path counts.
+    /// The header `Authorization` for a request. Of several entries for a host, the longest
+    /// matching path counts.
     ///
     /// # Errors
     /// `CONFIG_INVALID`.

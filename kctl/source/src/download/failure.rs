@@ -1,4 +1,5 @@
-//! Classifies why a rocks server gave no file. The kind decides whether kctl may try the next server.
+//! Classifies why a rocks server gave no file. The kind decides whether kctl may try the next
+//! server.
 
 use kctl_shared::fault::Fault;
 
@@ -14,7 +15,8 @@ pub struct Failure {
 pub enum FailureKind {
     /// The server says that it does not have the file.
     Missing,
-    /// A 403 or a web page. Object stores and web applications also answer so for a file that does not exist.
+    /// A 403 or a web page. Object stores and web applications also answer so for a file that does
+    /// not exist.
     Unclear,
     /// No answer, or a 5xx.
     Down,

@@ -1,5 +1,5 @@
-//! Keeps manifests between commands. The server confirms a copy before each use, so the cache is never out of date, and a
-//! cache that cannot be read or written only costs a download.
+//! Keeps manifests between commands. The server confirms a copy before each use, so the cache is
+//! never out of date, and a cache that cannot be read or written only costs a download.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -10,7 +10,8 @@ use reqwest::header::{DATE, ETAG, HeaderMap, IF_MODIFIED_SINCE, IF_NONE_MATCH, L
 
 use crate::download::Answer;
 
-/// A copy of a file. On disk it is a line with the ETag, a line with the time of the last change, and the content.
+/// A copy of a file. On disk it is a line with the ETag, a line with the time of the last change,
+/// and the content.
 #[derive(Debug)]
 pub struct CachedFile {
     /// The headers that ask whether the file has changed.
@@ -55,7 +56,8 @@ pub fn write(url: &Url, answer: &Answer) -> Option<()> {
     let etag = header(ETAG);
     let modified = header(LAST_MODIFIED);
     let path = path(url)?;
-    // A file that changed in the second of the answer may change again in that second, under the same time and ETag.
+    // A file that changed in the second of the answer may change again in that second, under the
+    // same time and ETag.
     let may_change_unnoticed = !modified.is_empty() && modified == header(DATE);
     if may_change_unnoticed || (etag.is_empty() && modified.is_empty()) {
         return std::fs::remove_file(path).ok();

@@ -1,7 +1,8 @@
 //! The rocks of one command: downloads each once, and compares it with the lock.
 //!
 //! A server may have only the rockspec of a version. That is enough for the solver
-//! ([`Catalog::fetch`]); the sources are fetched once it is chosen ([`Catalog::fetch_with_sources`]).
+//! ([`Catalog::fetch`]); the sources are fetched once it is chosen
+//! ([`Catalog::fetch_with_sources`]).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,7 +37,8 @@ pub struct Catalog {
 pub struct Rock {
     pub entry: LockedRock,
     pub info: RockspecInfo,
-    /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was made from.
+    /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was
+    /// made from.
     pub server: Server,
     /// A rock; or a rockspec, until [`Catalog::fetch_with_sources`] has fetched its sources.
     pub path: PathBuf,
@@ -111,7 +113,8 @@ impl Catalog {
     /// The versions of a rock, the preferred one first.
     pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
         if let Some(file) = &self.lock {
-            // The locks of kctl 0.2 name no namespaces. Their digests show whether the rock is that user's.
+            // The locks of kctl 0.2 name no namespaces. Their digests show whether the rock is that
+            // user's.
             let fits = |rock: &&LockedRock| {
                 rock.namespace.is_none() || wanted.matches_name(&rock.full_name())
             };
@@ -155,7 +158,8 @@ impl Catalog {
         self.add(name, offer, &bytes)
     }
 
-    /// The digest identifies a locked rock, so any server may supply it after any failure of another.
+    /// The digest identifies a locked rock, so any server may supply it after any failure of
+    /// another.
     async fn fetch_locked(
         &mut self,
         name: &str,
@@ -286,10 +290,12 @@ impl Catalog {
         Ok(rock)
     }
 
-    /// Like [`Self::fetch`], and follows a rockspec to its sources. `chain` says why the rock is needed.
+    /// Like [`Self::fetch`], and follows a rockspec to its sources. `chain` says why the rock is
+    /// needed.
     ///
     /// # Errors
-    /// Also `NATIVE_NOT_ALLOWED`, `ROCKSPEC_BUILD_TYPE` and `ROCKSPEC_HOOKS` for a rock that needs a build.
+    /// Also `NATIVE_NOT_ALLOWED`, `ROCKSPEC_BUILD_TYPE` and `ROCKSPEC_HOOKS` for a rock that needs
+    /// a build.
     pub async fn fetch_with_sources(
         &mut self,
         name: &str,

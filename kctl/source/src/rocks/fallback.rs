@@ -1,8 +1,8 @@
 //! Decides whether kctl may skip a rocks server that has failed, and ask the next one.
 //!
 //! Anyone may have published a rock on the next server under the name of a private one. So kctl
-//! skips only what looks like a dead mirror: a server without credentials that is down, or that lacks
-//! a file which it lists. It never falls back to luarocks.org.
+//! skips only what looks like a dead mirror: a server without credentials that is down, or that
+//! lacks a file which it lists. It never falls back to luarocks.org.
 
 use kctl_shared::fault::Fault;
 
@@ -10,7 +10,8 @@ use super::server::Server;
 use crate::download::{Downloader, Failure, FailureKind};
 
 impl Failure {
-    /// Returns an error unless kctl may skip the `failed` server. `next` is `None` after the last one.
+    /// Returns an error unless kctl may skip the `failed` server. `next` is `None` after the last
+    /// one.
     pub fn forbid_fallback(
         &self,
         http: &Downloader,

@@ -61,8 +61,8 @@ impl Repository {
         )
     }
 
-    /// Returns the commit, and its files below the directory that LuaRocks expects. If the server no longer has the `locked`
-    /// commit, it returns the commit of the tag or branch.
+    /// Returns the commit, and its files below the directory that LuaRocks expects. If the server
+    /// no longer has the `locked` commit, it returns the commit of the tag or branch.
     pub async fn check_out(
         &self,
         reference: Option<&str>,
@@ -174,7 +174,8 @@ impl Repository {
     }
 }
 
-/// Adds the files below a directory, without dotfiles and links that leave `root`. `bytes_left` counts the bytes that they may still have.
+/// Adds the files below a directory, without dotfiles and links that leave `root`. `bytes_left`
+/// counts the bytes that they may still have.
 fn collect_files(
     root: &Path,
     directory: &Path,

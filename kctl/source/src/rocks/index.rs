@@ -1,7 +1,7 @@
 //! The rocks that one server, or one user's namespace on it, is known to have.
 //!
-//! It begins as the server's manifest for Lua 5.1. If a rock is not listed there, kctl also tries the
-//! manifest for all versions of Lua, and then the file names that the rock would have.
+//! It begins as the server's manifest for Lua 5.1. If a rock is not listed there, kctl also tries
+//! the manifest for all versions of Lua, and then the file names that the rock would have.
 
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
@@ -75,7 +75,8 @@ impl Index {
         }
     }
 
-    /// Adds files that the manifest leaves out: those of rocks that exclude Lua 5.1, often by mistake, and archived ones.
+    /// Adds files that the manifest leaves out: those of rocks that exclude Lua 5.1, often by
+    /// mistake, and archived ones.
     pub async fn add_unlisted(&mut self, server: &Server, http: &Downloader, wanted: &Requirement) {
         if self.failure.is_some() {
             return;

@@ -1,5 +1,5 @@
-//! A lock that a command has read, from `--lock` or from a bundle, and the errors for downloads that
-//! do not match it.
+//! A lock that a command has read, from `--lock` or from a bundle, and the errors for downloads
+//! that do not match it.
 
 use kctl_rocks::{Lock, LockedRock, Requirement};
 use kctl_shared::codes::Code;

@@ -29,7 +29,8 @@ pub struct Rockspec<'a> {
 }
 
 impl Rockspec<'_> {
-    /// Returns the source rock, and the sources' entry for a lock. `commit` comes from an existing lock.
+    /// Returns the source rock, and the sources' entry for a lock. `commit` comes from an existing
+    /// lock.
     ///
     /// # Errors
     /// `DOWNLOAD_FAILED`, `NOT_AN_ARCHIVE`, `ARCHIVE_TOO_LARGE`, `SHA256_MISMATCH`.

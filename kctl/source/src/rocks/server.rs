@@ -159,7 +159,8 @@ impl Server {
         }
     }
 
-    /// The path of a file, relative to the server. kctl reads only the top of a bundle, which has all its rocks.
+    /// The path of a file, relative to the server. kctl reads only the top of a bundle, which has
+    /// all its rocks.
     fn relative_path(&self, name: &str) -> String {
         match &self.namespace {
             Some(user) if !self.is_bundle() => format!("manifests/{user}/{name}"),

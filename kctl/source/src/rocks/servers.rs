@@ -1,8 +1,8 @@
 //! Decides which of a command's rocks servers supplies a rock.
 //!
-//! LuaRocks merges its servers and takes the highest version. Anyone can then replace a private rock by publishing its name
-//! with a higher version. Here a rock comes from the first server that has a matching version, and an installed rock from the
-//! server that it came from.
+//! LuaRocks merges its servers and takes the highest version. Anyone can then replace a private
+//! rock by publishing its name with a higher version. Here a rock comes from the first server that
+//! has a matching version, and an installed rock from the server that it came from.
 //!
 //! A rock's *route* is the list of servers to ask for it, in order. A failed server ends the route,
 //! unless [`super::fallback`] allows skipping it. Manifests are read when first needed.
@@ -101,7 +101,8 @@ impl Offer {
 }
 
 impl Servers {
-    /// The servers of the command line, else those of the configuration, else the public one. Asks none of them yet.
+    /// The servers of the command line, else those of the configuration, else the public one. Asks
+    /// none of them yet.
     ///
     /// # Errors
     /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
@@ -183,7 +184,8 @@ impl Servers {
         self.origins.clear();
     }
 
-    /// Remembers the rocks of an installed release, and adds their servers for dependencies that it did not have.
+    /// Remembers the rocks of an installed release, and adds their servers for dependencies that it
+    /// did not have.
     ///
     /// # Errors
     /// `ADDRESS_INVALID`.
@@ -327,8 +329,8 @@ impl Servers {
             .collect()
     }
 
-    /// The files of a rock in the loaded manifests, the preferred one first: by server, releases before pre-releases, then the
-    /// newest.
+    /// The files of a rock in the loaded manifests, the preferred one first: by server, releases
+    /// before pre-releases, then the newest.
     pub fn offers(&self, wanted: &Requirement) -> Vec<Offer> {
         let of_server = |(server, manifest): (Server, &Manifest)| {
             let mut files = manifest.files(&wanted.name);
@@ -365,7 +367,8 @@ impl Servers {
         Ok(found)
     }
 
-    /// Like [`Self::offers`], but looks beyond a server's manifest for Lua 5.1 before it goes on to the next server.
+    /// Like [`Self::offers`], but looks beyond a server's manifest for Lua 5.1 before it goes on to
+    /// the next server.
     ///
     /// # Errors
     /// That of a server which may have the rock, and which kctl must not skip.
@@ -433,8 +436,9 @@ impl Servers {
             .ok_or_else(|| self.not_found(wanted))
     }
 
-    /// The first rock with a usual name for a plugin. Anyone may have published that name on the public server. So that
-    /// server counts only if the user named it; for a plugin that is installed, only on the command line.
+    /// The first rock with a usual name for a plugin. Anyone may have published that name on the
+    /// public server. So that server counts only if the user named it; for a plugin that is
+    /// installed, only on the command line.
     pub async fn find_rock_for_plugin(
         &mut self,
         plugin: &str,
@@ -533,7 +537,8 @@ impl Servers {
         self.mention_origin(wanted, fault)
     }
 
-    /// Downloads the first file of a version that arrives: another file of the same server, or that of a mirror.
+    /// Downloads the first file of a version that arrives: another file of the same server, or that
+    /// of a mirror.
     pub async fn download(&self, wanted: &Requirement) -> Result<(Offer, Vec<u8>), Fault> {
         let mut failures: Vec<(Server, Failure)> = Vec::new();
         for offer in self

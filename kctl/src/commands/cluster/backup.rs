@@ -33,7 +33,8 @@ fn write_error(path: &Path, e: impl std::fmt::Display) -> Fault {
         .hint("check the directory and its disk")
 }
 
-/// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is always complete.
+/// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is
+/// always complete.
 pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     if path.exists() && !force {
         return Err(Fault::new(

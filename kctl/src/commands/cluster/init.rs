@@ -1,4 +1,5 @@
-//! `kctl cluster init`: makes this machine the first member of a new cluster, or a further member of a running one.
+//! `kctl cluster init`: makes this machine the first member of a new cluster, or a further member
+//! of a running one.
 //!
 //! 1. Read member.toml and check it against the command line, or generate one.
 //! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
@@ -41,8 +42,9 @@ use login::Invitations;
 
 const DEFAULT_PORT: u16 = 7101;
 const FIRST_MEMBER_ID: u64 = 1;
-/// A joining member draws its id from this range. Its certificate names the id, so it needs one before it can ask the
-/// cluster. The leader rejects an id that was used before; the odds of that are one in 900 million for each former member.
+/// A joining member draws its id from this range. Its certificate names the id, so it needs one
+/// before it can ask the cluster. The leader rejects an id that was used before; the odds of that
+/// are one in 900 million for each former member.
 const MEMBER_IDS: std::ops::Range<u64> = 100_000_000..1_000_000_000;
 
 #[derive(Serialize)]

@@ -1,4 +1,5 @@
-//! Finds lines of kong.conf that Kong ignores or misreads, so that an edit would not have the intended effect.
+//! Finds lines of kong.conf that Kong ignores or misreads, so that an edit would not have the
+//! intended effect.
 
 use std::path::Path;
 

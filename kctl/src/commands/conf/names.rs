@@ -1,4 +1,5 @@
-//! Names in Kong's list of plugins: custom plugins, Kong's own, and `bundled`, which stands for all of Kong's own.
+//! Names in Kong's list of plugins: custom plugins, Kong's own, and `bundled`, which stands for all
+//! of Kong's own.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +55,8 @@ fn check_plain_name(name: &str) -> Result<(), Fault> {
     }
 }
 
-/// Fails if a plugin to remove is only listed as a part of `bundled`: Kong cannot leave out a single one of those.
+/// Fails if a plugin to remove is only listed as a part of `bundled`: Kong cannot leave out a
+/// single one of those.
 pub fn ensure_not_only_bundled(
     args: &ConfFileArgs,
     conf: &NodeConf,

@@ -121,7 +121,8 @@ pub async fn defer_configs_of_installs(
     ))
 }
 
-/// Checks configurations of plugins that are not installed yet, as far as that is possible without their schemas.
+/// Checks configurations of plugins that are not installed yet, as far as that is possible without
+/// their schemas.
 async fn check_before_install(ctx: &CommandContext, files: &Files) -> Outcome {
     const CHECKABLE_WITHOUT_SCHEMA: [Code; 5] = [
         Code::CONFIG_REFERENCE_UNKNOWN,

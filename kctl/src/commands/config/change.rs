@@ -14,7 +14,8 @@ use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::Outcome;
 
-/// Shows the differences, asks for confirmation, applies exactly these differences, and waits until the nodes serve them.
+/// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
+/// the nodes serve them.
 ///
 /// `fingerprint` is that of a saved plan.
 pub async fn confirm_and_apply(

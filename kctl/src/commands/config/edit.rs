@@ -112,7 +112,8 @@ fn remove_field(values: &mut Value, path: &str) {
     }
 }
 
-/// Sets the field at a path such as `redis.host`. Fails with the part that is neither a record nor missing.
+/// Sets the field at a path such as `redis.host`. Fails with the part that is neither a record nor
+/// missing.
 fn set_field<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a str> {
     if values.is_null() {
         *values = Value::Object(Map::new());

@@ -1,4 +1,5 @@
-//! Masks the values of `DECK_` variables in plans. Pipelines pass their secrets that way, and keep their logs.
+//! Masks the values of `DECK_` variables in plans. Pipelines pass their secrets that way, and keep
+//! their logs.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,8 @@ use kctl_shared::proto::v1::ConfigComparison;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Shorter values, such as `5` or `off`, occur everywhere by chance. They are masked only if a file uses them, and only in values.
+/// Shorter values, such as `5` or `off`, occur everywhere by chance. They are masked only if a file
+/// uses them, and only in values.
 const MIN_DISTINCTIVE_LENGTH: usize = 5;
 
 /// The texts to mask.
@@ -16,7 +18,8 @@ const MIN_DISTINCTIVE_LENGTH: usize = 5;
 pub struct EnvValues(BTreeSet<String>);
 
 impl EnvValues {
-    /// The values that files use, and those of the other variables: Kong can have them from an earlier file.
+    /// The values that files use, and those of the other variables: Kong can have them from an
+    /// earlier file.
     pub fn new(used: impl IntoIterator<Item = String>) -> Self {
         let deck_variables =
             std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"DECK_"));
@@ -26,7 +29,8 @@ impl EnvValues {
 
         let mut values = Self::default();
         for value in used.into_iter().chain(others) {
-            // The value is inserted before the file is parsed, so YAML can split, fold or unescape it.
+            // The value is inserted before the file is parsed, so YAML can split, fold or unescape
+            // it.
             for quote in ["", "'", "\""] {
                 values
                     .add(&declarative::read(&format!("{quote}{value}{quote}")).unwrap_or_default());

@@ -51,10 +51,12 @@ struct EntryBatch<'a> {
     request: Request,
 }
 
-/// The plugins that the cluster lacks, or has in another version: as lines of a plan, and packed for [`install`].
+/// The plugins that the cluster lacks, or has in another version: as lines of a plan, and packed
+/// for [`install`].
 ///
 /// # Errors
-/// Those of packing; `CONFIG_PLUGIN_VERSION` if a source has another version than the file asks for.
+/// Those of packing; `CONFIG_PLUGIN_VERSION` if a source has another version than the file asks
+/// for.
 pub async fn resolve_missing(
     ctx: &CommandContext,
     files: &Files,
@@ -201,7 +203,8 @@ fn joins_shared_request(
     }
 }
 
-/// Whether a release has the version that the file asks for. Without a revision, that is any revision of a rock.
+/// Whether a release has the version that the file asks for. Without a revision, that is any
+/// revision of a rock.
 fn has_version(entry: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
     let Some(wanted_version) = &entry.version else {
         return true;

@@ -247,7 +247,8 @@ fn describe_change(change: &ConfigChange) -> String {
     text
 }
 
-/// Prints an error to standard output too, as a problem like those in files, because scripts read it there.
+/// Prints an error to standard output too, as a problem like those in files, because scripts read
+/// it there.
 pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcome {
     let is_for_scripts = !matches!(
         ctx.printer.format,

@@ -31,8 +31,8 @@ impl Secrets {
     }
 }
 
-/// Fetches all configurations of a group. With a `describe_scope`, the leader sets `effective_table` on those
-/// that apply to a request in that scope.
+/// Fetches all configurations of a group. With a `describe_scope`, the leader sets
+/// `effective_table` on those that apply to a request in that scope.
 pub async fn fetch_configs(
     ctx: &CommandContext,
     group: &str,

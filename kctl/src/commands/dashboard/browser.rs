@@ -5,7 +5,8 @@ use std::process::Stdio;
 use tokio::process::Command;
 
 pub async fn open(link: String, port: u16) {
-    // Without a display, xdg-open would start a text browser that nobody sees, and that would use up the link.
+    // Without a display, xdg-open would start a text browser that nobody sees, and that would use
+    // up the link.
     let has_browser = !cfg!(target_os = "linux")
         || ["DISPLAY", "WAYLAND_DISPLAY", "BROWSER", "WSL_DISTRO_NAME"]
             .into_iter()

@@ -1,4 +1,5 @@
-//! The side of the proxy that faces the cluster: sends a request with the user's credentials to a member that answers.
+//! The side of the proxy that faces the cluster: sends a request with the user's credentials to a
+//! member that answers.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,7 +21,8 @@ use super::session::generate_secret;
 use crate::client::Client;
 use crate::query;
 
-/// How long a member may be silent, before its answer or within it. Idle event streams carry heartbeats more often.
+/// How long a member may be silent, before its answer or within it. Idle event streams carry
+/// heartbeats more often.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Headers that concern one connection only.
@@ -170,7 +172,8 @@ async fn exchange(io: Io, request: Request<Body>) -> Result<Response, String> {
     for name in HOP_BY_HOP.into_iter().chain([header::SET_COOKIE]) {
         head.headers.remove(name);
     }
-    // A machine that loses power closes no connection. Ending the stream makes the page reconnect, to another member.
+    // A machine that loses power closes no connection. Ending the stream makes the page reconnect,
+    // to another member.
     let chunks = Body::new(body).into_data_stream().timeout(IDLE_TIMEOUT);
     let chunks = chunks.map(|chunk| chunk.map_err(axum::Error::new).and_then(|chunk| chunk));
     Ok(Response::from_parts(head, Body::from_stream(chunks)))

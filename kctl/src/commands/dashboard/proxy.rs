@@ -136,8 +136,8 @@ fn header_text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&
         .map(|value| value.to_str().unwrap_or_default())
 }
 
-/// The `Host` header, unless it names a site that points its own domain at loopback (DNS rebinding). Any port is accepted,
-/// because ssh may forward another one.
+/// The `Host` header, unless it names a site that points its own domain at loopback (DNS
+/// rebinding). Any port is accepted, because ssh may forward another one.
 fn require_loopback_host(headers: &HeaderMap) -> Result<&str, Rejection> {
     header_text(headers, header::HOST)
         .filter(|host| is_loopback(host))
@@ -177,8 +177,9 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
         ));
     }
 
-    // A page on another local port is the same site, so its forms carry the cookie. `Origin` is only the fallback: under the
-    // members' referrer policy, browsers send `null` even for the dashboard's own forms.
+    // A page on another local port is the same site, so its forms carry the cookie. `Origin` is
+    // only the fallback: under the members' referrer policy, browsers send `null` even for the
+    // dashboard's own forms.
     let is_same_origin = match header_text(&head.headers, "sec-fetch-site") {
         Some(site) => site == "same-origin",
         None => header_text(&head.headers, header::ORIGIN)

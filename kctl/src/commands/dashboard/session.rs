@@ -1,7 +1,8 @@
 //! The proxy's only session: a one-time link that becomes a cookie.
 //!
-//! Every local user can connect to loopback, so the proxy answers only to this cookie. Browsers send cookies to all ports of
-//! a host, so another user's web server may see it. Therefore it counts only for the local user who opened the link.
+//! Every local user can connect to loopback, so the proxy answers only to this cookie. Browsers
+//! send cookies to all ports of a host, so another user's web server may see it. Therefore it
+//! counts only for the local user who opened the link.
 
 use std::sync::OnceLock;
 
@@ -16,7 +17,8 @@ pub const LOGIN_PATH: &str = "/kctl-login/";
 
 pub struct Session {
     link_secret: String,
-    /// Has the port in it, so that the proxies of two clusters do not overwrite each other's cookie.
+    /// Has the port in it, so that the proxies of two clusters do not overwrite each other's
+    /// cookie.
     cookie_name: String,
     cookie_secret: String,
     /// Who opened the link.
@@ -63,7 +65,8 @@ impl Session {
         if self.owner.set(peer).is_err() {
             return Login::Used;
         }
-        // With Strict, a link that was clicked in a web page, such as a terminal in the browser, would arrive logged out.
+        // With Strict, a link that was clicked in a web page, such as a terminal in the browser,
+        // would arrive logged out.
         Login::Accepted(format!(
             "{}={}; Path=/; HttpOnly; SameSite=Lax",
             self.cookie_name, self.cookie_secret

@@ -1,5 +1,5 @@
-//! The demo of `kctl dev`: installs a sample plugin through kctl, as a user would. With `--once`, it
-//! also enables the plugin on a route and removes it again. It checks each step on Kong itself.
+//! The demo of `kctl dev`: installs a sample plugin through kctl, as a user would. With `--once`,
+//! it also enables the plugin on a route and removes it again. It checks each step on Kong itself.
 
 use std::env::current_exe;
 use std::process::Stdio;

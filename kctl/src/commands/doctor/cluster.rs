@@ -1,4 +1,5 @@
-//! `kctl doctor` with a control plane: checks every node, as its agent sees it, and the control plane itself.
+//! `kctl doctor` with a control plane: checks every node, as its agent sees it, and the control
+//! plane itself.
 
 use std::collections::BTreeSet;
 

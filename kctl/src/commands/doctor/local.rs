@@ -57,7 +57,8 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     if args.fix {
         for round in 0..MAX_REPAIR_ROUNDS {
             let repairs = select_repairable(&findings, args.migrations);
-            // Later rounds repair newly found problems. Stop if one needs a confirmation that cannot be given.
+            // Later rounds repair newly found problems. Stop if one needs a confirmation that
+            // cannot be given.
             let repairs = match confirm_repairs(repairs, args.yes) {
                 Err(_) if round > 0 => break,
                 result => result?,

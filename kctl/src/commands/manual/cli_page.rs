@@ -1,4 +1,5 @@
-//! Generates `docs/cli.md`: commands, options and defaults from the clap tree; exit codes from [`fail`](crate::fail).
+//! Generates `docs/cli.md`: commands, options and defaults from the clap tree; exit codes from
+//! [`fail`](crate::fail).
 
 use std::collections::BTreeMap;
 

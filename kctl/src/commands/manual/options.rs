@@ -1,4 +1,5 @@
-//! Formats the options of a command as tables. Options that several commands share have one common table.
+//! Formats the options of a command as tables. Options that several commands share have one common
+//! table.
 
 use std::sync::LazyLock;
 

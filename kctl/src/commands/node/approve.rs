@@ -1,4 +1,5 @@
-//! `kctl node approve`: accepts rejected nodes, such as those that followed a cluster of another epoch.
+//! `kctl node approve`: accepts rejected nodes, such as those that followed a cluster of another
+//! epoch.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -36,7 +36,8 @@ pub async fn run(ctx: &CommandContext, id: String) -> Outcome {
                 ));
             }
 
-            // Plugins that the agent found on the node, but that the control plane has not installed.
+            // Plugins that the agent found on the node, but that the control plane has not
+            // installed.
             for plugin in &view.found {
                 let place = match plugin.dir.as_str() {
                     _ if plugin.external => "a plugin server runs it",

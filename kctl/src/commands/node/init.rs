@@ -189,7 +189,8 @@ impl Node {
             );
             return Err(conflict_error(message, config).into());
         }
-        // A node with a certificate needs no token, so the same line still works after the token has expired.
+        // A node with a certificate needs no token, so the same line still works after the token
+        // has expired.
         let stores_token = config.ephemeral && !matches!(file, AgentConfig::Current);
         if !is_certified || stores_token {
             self.token.check().await?;

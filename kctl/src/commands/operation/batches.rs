@@ -1,5 +1,5 @@
-//! Finds, follows and prints the operations that an id stands for: one operation, or all of a batch.
-//! A batch is the set of operations of one command with several plugins.
+//! Finds, follows and prints the operations that an id stands for: one operation, or all of a
+//! batch. A batch is the set of operations of one command with several plugins.
 
 use std::time::Duration;
 

@@ -132,7 +132,8 @@ fn describe_nodes(step: &StepView, limit: usize) -> String {
     }
 }
 
-/// A line for each wait; above `limit`, one for each reason, with the time and message of its first node.
+/// A line for each wait; above `limit`, one for each reason, with the time and message of its first
+/// node.
 fn describe_waits(waits: &[WaitingOn], limit: usize) -> String {
     let line = |nodes: &str, wait: &WaitingOn| {
         let subject = format!("{nodes} {}", wait.reason);

@@ -1,5 +1,5 @@
-//! `pause | resume | promote | retry | excuse | abort`: sends the request to the leader, then follows the operation or
-//! prints the next command.
+//! `pause | resume | promote | retry | excuse | abort`: sends the request to the leader, then
+//! follows the operation or prints the next command.
 
 use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};

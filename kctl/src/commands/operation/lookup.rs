@@ -1,4 +1,5 @@
-//! Turns what the user typed into the id of an operation or a batch: a whole id, a plugin's name, or the start of an id.
+//! Turns what the user typed into the id of an operation or a batch: a whole id, a plugin's name,
+//! or the start of an id.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ pub async fn resolve(ctx: &CommandContext, argument: &str, purpose: Purpose) -> 
         return Ok(id.to_string());
     }
 
-    // In a large fleet the ended operations are many megabytes, so they are fetched only if no running one has the name.
+    // In a large fleet the ended operations are many megabytes, so they are fetched only if no
+    // running one has the name.
     let all_request = ListOperationsRequest {
         limit: u32::MAX,
         ..ListOperationsRequest::default()
@@ -51,7 +53,8 @@ pub async fn resolve(ctx: &CommandContext, argument: &str, purpose: Purpose) -> 
     Ok(resolve_among(&all, argument, purpose)?)
 }
 
-/// `all` has the newest operation first. A name comes before a prefix, because a plugin may be called `cafe`.
+/// `all` has the newest operation first. A name comes before a prefix, because a plugin may be
+/// called `cafe`.
 fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Result<String, Fault> {
     if let Some(newest) = all.iter().find(|view| changes_plugin(view, argument)) {
         if purpose == Purpose::Change && newest.has_ended() {

@@ -23,7 +23,8 @@ use crate::output::{note, warn};
 use crate::progress::{self, verdict};
 use crate::query::all_nodes;
 
-/// The target nodes and the group. A change without a target is an error, so that nothing changes everywhere by accident.
+/// The target nodes and the group. A change without a target is an error, so that nothing changes
+/// everywhere by accident.
 pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     let group = args.group.clone().unwrap_or_default();
     let all_nodes = args.all_nodes || args.local || (args.group.is_some() && args.nodes.is_empty());
@@ -94,7 +95,8 @@ pub async fn build_policy(
 /// Validates `--request-id`, or generates an id. The leader recognises a retry by it.
 pub fn choose_request_id(given: &Option<String>) -> Outcome<String> {
     match given {
-        // It becomes the id of the operation. The leader plans in the order of ids, so older operations get a node first.
+        // It becomes the id of the operation. The leader plans in the order of ids, so older
+        // operations get a node first.
         None => Ok(uuid::Uuid::now_v7().to_string()),
         Some(id) => match uuid::Uuid::parse_str(id) {
             Ok(id) => Ok(id.to_string()),
@@ -118,7 +120,8 @@ pub fn build_install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallReq
     })
 }
 
-/// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation to its end.
+/// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation
+/// to its end.
 ///
 /// `name` is the output for `-o name`. `describe_success` gets `None` if there was nothing to do.
 pub async fn finish(
@@ -169,7 +172,8 @@ pub async fn finish(
     verdict::ensure_succeeded(&ctx.client, &view)
 }
 
-/// Follows a rollback that the user wants. The command succeeds if everything is as before the operation.
+/// Follows a rollback that the user wants. The command succeeds if everything is as before the
+/// operation.
 pub async fn follow_rollback(
     ctx: &CommandContext,
     id: &str,

@@ -1,4 +1,5 @@
-//! `kctl plugin enable`: undoes `kctl plugin disable`, or installs an installed release on more nodes.
+//! `kctl plugin enable`: undoes `kctl plugin disable`, or installs an installed release on more
+//! nodes.
 //!
 //! `disable` is a removal that stops before it deletes the files. So `enable` aborts that removal.
 

@@ -1,6 +1,7 @@
 //! `kctl plugin export`: writes plugins as a plain Lua tree, which Kong loads without kctl.
 //!
-//! It gets the releases as an install would, or from the cluster. All checks come before the first write.
+//! It gets the releases as an install would, or from the cluster. All checks come before the first
+//! write.
 
 mod check;
 mod servers;

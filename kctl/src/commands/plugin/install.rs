@@ -1,4 +1,5 @@
-//! `kctl plugin install`, as steps that `kctl apply` uses too. Each runs once, for all plugins of the command:
+//! `kctl plugin install`, as steps that `kctl apply` uses too. Each runs once, for all plugins of
+//! the command:
 //!
 //! 1. [`resolve`] downloads the sources, resolves their dependencies and packs them.
 //! 2. [`check`] looks at signatures, lints, and compares with the installed plugins.
@@ -6,7 +7,8 @@
 //! 4. [`start`] asks the leader for the operations.
 //! 5. [`follow`] shows them until they end.
 //!
-//! The first two change nothing, so a plugin that fails there leaves no trace of the others in the cluster.
+//! The first two change nothing, so a plugin that fails there leaves no trace of the others in the
+//! cluster.
 
 pub mod check;
 mod instances;

@@ -64,7 +64,8 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
     })
 }
 
-/// The content of the file and its usual name. A rock cannot hold a plugin in Go, so that always gets a tar.
+/// The content of the file and its usual name. A rock cannot hold a plugin in Go, so that always
+/// gets a tar.
 pub fn to_file(package: &Package, format: PackFormat) -> Result<(Vec<u8>, PathBuf), Fault> {
     let (bytes, name) = match (package.runtime(), format) {
         (Runtime::Go, _) => (

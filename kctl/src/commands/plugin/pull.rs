@@ -73,7 +73,8 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
         })
 }
 
-/// Reads the rock back as an install would, and returns the options with which it is the same release.
+/// Reads the rock back as an install would, and returns the options with which it is the same
+/// release.
 fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
     // Only a Go plugin has a dump, in which it states its version.
     if let Some(dump) = Dump::of(package) {

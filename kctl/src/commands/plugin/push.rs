@@ -120,7 +120,8 @@ fn read_rock(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     Ok((file, bytes))
 }
 
-/// The manifests to update, with their present entries. A new one lists the rocks that are in the directory.
+/// The manifests to update, with their present entries. A new one lists the rocks that are in the
+/// directory.
 fn load_manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
     let mut new_manifest = Manifest::default();
     let names = fs::read_dir(directory)?

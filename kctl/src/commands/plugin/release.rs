@@ -39,7 +39,8 @@ pub async fn download(client: &Client, digest: &str, version: &str) -> Result<Pa
     })
 }
 
-/// Checks that no operation is changing the plugin's release in its group, and that it has the wanted version.
+/// Checks that no operation is changing the plugin's release in its group, and that it has the
+/// wanted version.
 pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
     let PluginView {
         name,

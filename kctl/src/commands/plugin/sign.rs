@@ -90,7 +90,8 @@ fn read_secret_key(path: &Path) -> Result<SecretKey, Fault> {
         })
 }
 
-/// Reads a key of `minisign -G -W`. It has neither a key derivation nor a checksum, and the library insists on the checksum.
+/// Reads a key of `minisign -G -W`. It has neither a key derivation nor a checksum, and the library
+/// insists on the checksum.
 fn parse_key_without_checksum(text: &str) -> Option<SecretKey> {
     let bytes = BASE64.decode(text.lines().nth(1)?.trim()).ok()?;
     // The key begins with its algorithm and its key derivation, and ends with its checksum.
@@ -100,8 +101,8 @@ fn parse_key_without_checksum(text: &str) -> Option<SecretKey> {
     SecretKey::from_bytes(&bytes).ok()
 }
 
-/// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or `rate-guard.NAME.minisig` with
-/// `--as NAME`. That of a download is in the working directory.
+/// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or
+/// `rate-guard.NAME.minisig` with `--as NAME`. That of a download is in the working directory.
 fn default_signature_path(source: &Source, package: &Package) -> PathBuf {
     let Source {
         path,

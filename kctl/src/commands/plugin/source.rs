@@ -130,7 +130,8 @@ pub async fn run_without_cluster(
     lock.as_ref().map_or(Ok(()), NewLock::save)
 }
 
-/// Adds to each of `plugins` the rocks that it needs, and prints them. Returns the lock, if one has to be written.
+/// Adds to each of `plugins` the rocks that it needs, and prints them. Returns the lock, if one has
+/// to be written.
 pub async fn add_dependencies(
     fetched: &mut FetchedSources,
     plugins: &mut [Source],

@@ -61,7 +61,8 @@ fn describe_problems(problems: &[AttentionView], limit: usize) -> String {
         return "✔ Nothing needs attention.\n\n".into();
     }
 
-    // Messages may differ on every node. One of each code comes first, so that a common problem does not hide a rare one.
+    // Messages may differ on every node. One of each code comes first, so that a common problem
+    // does not hide a rare one.
     let mut codes = BTreeSet::new();
     let (firsts, repeats): (Vec<_>, Vec<_>) =
         (0..problems.len()).partition(|index| codes.insert(&problems[*index].code));
@@ -146,7 +147,8 @@ enum Rank {
     NoProblem,
 }
 
-/// The nodes that a person should look at: errors before warnings, and rare problems before common ones.
+/// The nodes that a person should look at: errors before warnings, and rare problems before common
+/// ones.
 fn rank_exceptions<'a>(
     mut nodes: Vec<&'a NodeView>,
     problems: &[AttentionView],

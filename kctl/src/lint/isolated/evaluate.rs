@@ -1,4 +1,5 @@
-//! Runs a rockspec as LuaRocks does: in an empty environment that only has the rockspec's own assignments.
+//! Runs a rockspec as LuaRocks does: in an empty environment that only has the rockspec's own
+//! assignments.
 
 use kctl_package::{Key, RockspecGlobals, Value};
 use kctl_shared::codes::Code;

@@ -1,4 +1,5 @@
-//! Sets the kernel's limits for the child: little processor time and memory, and no I/O except on its open pipes.
+//! Sets the kernel's limits for the child: little processor time and memory, and no I/O except on
+//! its open pipes.
 
 use std::io;
 
@@ -26,7 +27,8 @@ pub fn set() -> io::Result<()> {
     limit(Resource::Core, 0)?;
     limit(Resource::Cpu, CPU_SECONDS)?;
     limit(Resource::As, read_address_space_size() + EXTRA_MEMORY_BYTES)?;
-    // From here on, the process cannot open a file, socket or pipe, write to a file, or start a process.
+    // From here on, the process cannot open a file, socket or pipe, write to a file, or start a
+    // process.
     limit(Resource::Fsize, 0)?;
     limit(Resource::Nproc, 0)?;
     limit(Resource::Nofile, 0)?;

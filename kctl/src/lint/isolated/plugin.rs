@@ -211,7 +211,8 @@ fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     )
 }
 
-/// Whether the linter knows the rules of this Kong. Later versions have more, and so has Enterprise with its four numbers.
+/// Whether the linter knows the rules of this Kong. Later versions have more, and so has Enterprise
+/// with its four numbers.
 fn is_known(job: &PluginJob) -> bool {
     job.known.version.split('.').count() <= 3 && job.kong.number() <= KongTarget::default().number()
 }

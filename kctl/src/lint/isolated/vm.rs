@@ -1,4 +1,5 @@
-//! A LuaJIT with limits for instructions and memory. It interprets, because compiled code would not be counted.
+//! A LuaJIT with limits for instructions and memory. It interprets, because compiled code would not
+//! be counted.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -35,14 +36,15 @@ impl Budget {
 pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
     let lua = Lua::new_with(libraries | StdLib::JIT, LuaOptions::default())?;
     lua.load("jit.off() jit.flush()").exec()?;
-    // A literal such as 1LL makes LuaJIT open its ffi library and put it into the table of loaded modules. So open it
-    // now, before any foreign code is compiled, and remove it from the table.
+    // A literal such as 1LL makes LuaJIT open its ffi library and put it into the table of loaded
+    // modules. So open it now, before any foreign code is compiled, and remove it from the table.
     let _opened = lua.load("return 1LL").into_function()?;
     let loaded: Option<mlua::Table> = lua.named_registry_value("_LOADED")?;
     loaded.map_or(Ok(()), |loaded| loaded.raw_set("ffi", mlua::Value::Nil))?;
 
     match lua.set_memory_limit(MAX_MEMORY_BYTES) {
-        // On arm64, our allocator's addresses can exceed LuaJIT's 47 bits, so LuaJIT uses its own. The kernel's limit remains.
+        // On arm64, our allocator's addresses can exceed LuaJIT's 47 bits, so LuaJIT uses its own.
+        // The kernel's limit remains.
         Ok(_) | Err(mlua::Error::MemoryControlNotAvailable) => {}
         Err(error) => return Err(error),
     }
@@ -61,7 +63,8 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
                 .saturating_sub(u64::from(CHECK_INTERVAL));
             hook_budget.left.set(left);
             if left == 0 {
-                // Code that catches this error is stopped again at the next check, and in the end by the kernel.
+                // Code that catches this error is stopped again at the next check, and in the end
+                // by the kernel.
                 hook_budget.is_spent.set(true);
                 return Err(mlua::Error::runtime("it does not come to an end"));
             }

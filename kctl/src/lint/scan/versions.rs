@@ -1,6 +1,6 @@
 //! The part of the scan that depends on the version of Kong. A module is *gone* if the plugin
-//! requires it from Kong, but this version lacks it. It is *taken* if the plugin brings it, but this
-//! version has one of the same name.
+//! requires it from Kong, but this version lacks it. It is *taken* if the plugin brings it, but
+//! this version has one of the same name.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use super::{Sources, plugin_of};
 use crate::lint::job::RawFinding;
 
 impl Sources<'_> {
-    /// Whether the name belongs to Kong itself, but neither this version nor the plugin has such a module.
+    /// Whether the name belongs to Kong itself, but neither this version nor the plugin has such a
+    /// module.
     pub(super) fn is_gone(&self, module: &str) -> bool {
         let belongs_to_kong = match plugin_of(module) {
             Some(plugin) => plugin != self.job.plugin && self.job.known.bundles(plugin),
@@ -29,7 +30,8 @@ impl Sources<'_> {
         reachable: &BTreeSet<&str>,
         has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        // If the file ran, loading has shown whether this version takes the branch with the require.
+        // If the file ran, loading has shown whether this version takes the branch with the
+        // require.
         let was_decided_by_loading = |file: &str, require: &Require| {
             has_run(file) && require.conditional && !require.deferred
         };

@@ -1,4 +1,5 @@
-//! The plans for machines with systemd. The end-to-end tests of `init` run those for machines without it.
+//! The plans for machines with systemd. The end-to-end tests of `init` run those for machines
+//! without it.
 
 use super::*;
 

@@ -41,8 +41,8 @@ impl KongVersion {
         Self::new(self.major, self.minor, self.patch)
     }
 
-    /// `3.9.1`, `Kong version: 0.8.3`, `Kong Enterprise 2.8.1.4`, `3.4.3.1-enterprise-edition`, `2.8`. A missing patch
-    /// level is 0, what follows the numbers does not matter.
+    /// `3.9.1`, `Kong version: 0.8.3`, `Kong Enterprise 2.8.1.4`, `3.4.3.1-enterprise-edition`,
+    /// `2.8`. A missing patch level is 0, what follows the numbers does not matter.
     ///
     /// # Errors
     /// `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.

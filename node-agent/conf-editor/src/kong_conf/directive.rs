@@ -73,8 +73,9 @@ pub(super) fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, Failur
 }
 
 impl KongConf {
-    /// Names of the plugins as Kong reads them, in order. `bundled` is among them if the file lists it, or if Kong
-    /// always adds the plugins that come with it. Empty when the list is empty or switched `off`.
+    /// Names of the plugins as Kong reads them, in order. `bundled` is among them if the file lists
+    /// it, or if Kong always adds the plugins that come with it. Empty when the list is empty or
+    /// switched `off`.
     ///
     /// # Errors
     /// `UNMANAGED_VALUE` when the text does not say what the list is (a vault reference, a number).
@@ -104,7 +105,8 @@ pub(super) fn expected_plugins(
     Ok(names)
 }
 
-/// Removes names from every key that lists plugins, and adds names to the one that is not deprecated.
+/// Removes names from every key that lists plugins, and adds names to the one that is not
+/// deprecated.
 pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Failure> {
     let listed: BTreeSet<String> = conf.plugins().unwrap_or_default().into_iter().collect();
     let add: BTreeSet<&str> = change

@@ -1,8 +1,8 @@
-//! Parses kong.conf as Kong's own reader (Penlight's `config.read`, `smart = false`) does. Keeps the place of every
-//! byte, so that an edit changes exactly the bytes that it should.
+//! Parses kong.conf as Kong's own reader (Penlight's `config.read`, `smart = false`) does. Keeps
+//! the place of every byte, so that an edit changes exactly the bytes that it should.
 //!
-//! A line that ends with `\` continues in the next one. Positions are either in the file, or in such
-//! a *joined* line.
+//! A line that ends with `\` continues in the next one. Positions are either in the file, or in
+//! such a *joined* line.
 //!
 //! A simpler parser would get these rules wrong:
 //!
@@ -63,7 +63,8 @@ impl Line {
             .collect()
     }
 
-    /// Place in the file of the `index`th joined byte; one past the last is the end of the last piece.
+    /// Place in the file of the `index`th joined byte; one past the last is the end of the last
+    /// piece.
     pub fn file_position(&self, mut index: usize) -> usize {
         for piece in &self.pieces {
             if index < piece.len() {
@@ -76,8 +77,8 @@ impl Line {
             .map_or(self.span.start, |piece| piece.end)
     }
 
-    /// File ranges that hold the joined bytes `range`. Breaks between lines inside it are included when nothing but the
-    /// break is lost with them.
+    /// File ranges that hold the joined bytes `range`. Breaks between lines inside it are included
+    /// when nothing but the break is lost with them.
     pub fn file_ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
         let mut piece_start = 0;
@@ -148,7 +149,8 @@ pub(super) struct Entry {
     /// The value as written, in joined bytes: without surrounding blanks and trailing comment.
     pub raw: Range<usize>,
     pub line: Line,
-    /// Kong reads something other than the written text (a number, a list, half a name before a `#`).
+    /// Kong reads something other than the written text (a number, a list, half a name before a
+    /// `#`).
     pub is_transformed: bool,
 }
 
@@ -190,8 +192,9 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
     Ok(parsed)
 }
 
-/// Where to insert a line for `key` if the file has the key only as a comment: after that comment and the indented ones
-/// that explain it. `None` inside a continued line, and where keys no longer count.
+/// Where to insert a line for `key` if the file has the key only as a comment: after that comment
+/// and the indented ones that explain it. `None` inside a continued line, and where keys no longer
+/// count.
 pub(super) fn after_comment(text: &[u8], key: &str) -> Option<usize> {
     let at = end_of_documentation(text, key)?;
     let (lines, dangling) = lines(text);
@@ -307,7 +310,8 @@ pub(super) fn comment_start(value: &[u8], comments: Comments) -> Option<usize> {
     }
 }
 
-/// Whether an older Kong reads something as a value that all other readers treat as a comment, or the reverse.
+/// Whether an older Kong reads something as a value that all other readers treat as a comment, or
+/// the reverse.
 fn is_comment_misread(value: &[u8], comments: Comments) -> bool {
     let Some(hash) = value.iter().position(|b| *b == b'#') else {
         return false;
@@ -353,8 +357,8 @@ pub(super) fn escape(value: &[u8]) -> Vec<u8> {
     raw
 }
 
-/// Whether Kong may turn the value into something else: it looks like a number in one of Lua's notations, and not like
-/// a plain one. `true` when in doubt.
+/// Whether Kong may turn the value into something else: it looks like a number in one of Lua's
+/// notations, and not like a plain one. `true` when in doubt.
 fn is_transformed(value: &[u8]) -> bool {
     if value
         .windows(LIST_DELIMITER.len())

@@ -33,7 +33,8 @@ impl IgnoredSetting {
         format!("{} = {}", self.key, self.value)
     }
 
-    /// The corrected line for display. It hides the value, which may be a secret, unless it is a list of plugins.
+    /// The corrected line for display. It hides the value, which may be a secret, unless it is a
+    /// list of plugins.
     pub fn masked_line(&self) -> String {
         if [PLUGINS, CUSTOM].contains(&self.key.as_str()) {
             self.corrected_line()
@@ -163,7 +164,8 @@ fn lacks_equals_sign(key: &str, rest: &str) -> bool {
     is_clearly_key && !rest.is_empty() && !continues_key(rest)
 }
 
-/// Whether a key of several words continues here: Kong reads `lua package path = x` as `lua_package_path = x`.
+/// Whether a key of several words continues here: Kong reads `lua package path = x` as
+/// `lua_package_path = x`.
 fn continues_key(rest: &str) -> bool {
     let is_only_words = |key: &str| {
         key.chars()

@@ -1,5 +1,5 @@
-//! Recognizes files that are mistaken for a kong.conf. Kong reads no settings from them, so an edit would be useless or
-//! harmful.
+//! Recognizes files that are mistaken for a kong.conf. Kong reads no settings from them, so an edit
+//! would be useless or harmful.
 
 use std::path::Path;
 
@@ -70,7 +70,8 @@ fn detect_utf16(text: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Whether directives outnumber settings outside of blocks. A kong.conf with a stray directive is still a kong.conf.
+/// Whether directives outnumber settings outside of blocks. A kong.conf with a stray directive is
+/// still a kong.conf.
 fn is_nginx(text: &[u8]) -> bool {
     let mut directives = 0;
     let mut settings = 0;

@@ -20,8 +20,8 @@ pub struct MisreadList {
 }
 
 impl KongConf {
-    /// The first list of plugins that has quotes, brackets or separators other than commas, or that continues in a line
-    /// that Kong does not add to it.
+    /// The first list of plugins that has quotes, brackets or separators other than commas, or that
+    /// continues in a line that Kong does not add to it.
     pub fn misread_list(&self) -> Option<MisreadList> {
         self.style
             .lists
@@ -59,8 +59,8 @@ impl KongConf {
         })
     }
 
-    /// The text of the lines below a list that looks unfinished, up to the next setting, with the numbers of these
-    /// lines.
+    /// The text of the lines below a list that looks unfinished, up to the next setting, with the
+    /// numbers of these lines.
     fn find_lost_lines(&self, entry: &grammar::Entry, value: &str) -> (String, Vec<usize>) {
         let mut lost_text = String::new();
         let mut numbers = Vec::new();

@@ -148,8 +148,8 @@ pub(super) fn edit(
     Ok(conf.spliced(splices))
 }
 
-/// Ranges of our entries in the joined line, each with the semicolon after it (before it, for one at the very end).
-/// Adjacent ranges are merged.
+/// Ranges of our entries in the joined line, each with the semicolon after it (before it, for one
+/// at the very end). Adjacent ranges are merged.
 fn find_managed_ranges(
     raw: &[u8],
     offset: usize,

@@ -1,7 +1,7 @@
 //! Reads the names in lists of plugins as people write them.
 //!
-//! Kong only splits such a list at its commas. It reads everything between them as names, including quotation marks and
-//! blanks.
+//! Kong only splits such a list at its commas. It reads everything between them as names, including
+//! quotation marks and blanks.
 
 /// Invisible characters in text that was copied from a web page or a document.
 const INVISIBLE: [char; 9] = [
@@ -30,8 +30,9 @@ pub fn intended_names(list: &str) -> Vec<String> {
     names
 }
 
-/// The names that `plugins` needs to load what `custom_plugins` loaded before Kong 0.14: that key only ever added names
-/// to the plugins that come with Kong. `plugins` is the value of a `plugins` line in the same file.
+/// The names that `plugins` needs to load what `custom_plugins` loaded before Kong 0.14: that key
+/// only ever added names to the plugins that come with Kong. `plugins` is the value of a `plugins`
+/// line in the same file.
 pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str) -> Vec<String> {
     let mut names = plugins.map_or_else(|| vec!["bundled".to_owned()], intended_names);
     for name in intended_names(custom_plugins) {
@@ -42,8 +43,9 @@ pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str)
     names
 }
 
-/// The first wrong name that Kong reads from the list: one with quotation marks, or else one with blanks or brackets.
-/// Skips lists with placeholders that another tool fills in, and lists that begin with `off`.
+/// The first wrong name that Kong reads from the list: one with quotation marks, or else one with
+/// blanks or brackets. Skips lists with placeholders that another tool fills in, and lists that
+/// begin with `off`.
 pub(super) fn find_wrong_name(list: &str) -> Option<&str> {
     let is_off = list
         .split(',')
@@ -76,7 +78,8 @@ pub(super) fn is_quote(c: char) -> bool {
     )
 }
 
-/// Whether a plugin's name may contain the character. The name is part of a path and of a Lua module's name.
+/// Whether a plugin's name may contain the character. The name is part of a path and of a Lua
+/// module's name.
 fn is_name_char(c: char) -> bool {
     c.is_alphanumeric() || "-_./@%~".contains(c)
 }

@@ -1,7 +1,8 @@
 //! Writes the nginx settings that plugins need, in lines of our own below the user's.
 //!
-//! Only the last line of a key counts. So our line stands below the user's, repeats its value and adds to it. The
-//! user's line never changes, and ours can be deleted as a whole. A mark identifies each line of ours.
+//! Only the last line of a key counts. So our line stands below the user's, repeats its value and
+//! adds to it. The user's line never changes, and ours can be deleted as a whole. A mark identifies
+//! each line of ours.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +106,8 @@ fn keys(conf: &KongConf) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The file with lines of ours that set exactly `wanted`, except for settings that the user's lines already have.
+/// The file with lines of ours that set exactly `wanted`, except for settings that the user's lines
+/// already have.
 ///
 /// # Errors
 /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`.
@@ -149,7 +151,8 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
     Ok(edited)
 }
 
-/// The file with one line of ours for `key` that adds `additions`, or with none if `additions` is empty.
+/// The file with one line of ours for `key` that adds `additions`, or with none if `additions` is
+/// empty.
 fn set_own_line(
     conf: &KongConf,
     key: &str,

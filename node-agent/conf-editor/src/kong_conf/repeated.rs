@@ -25,8 +25,8 @@ pub struct DuplicateKey {
 }
 
 impl KongConf {
-    /// Keys with several lines at the top level. Leaves out kctl's own lines for nginx, because they repeat the user's
-    /// line above them.
+    /// Keys with several lines at the top level. Leaves out kctl's own lines for nginx, because
+    /// they repeat the user's line above them.
     pub fn duplicate_keys(&self) -> Vec<DuplicateKey> {
         let mut keys: Vec<DuplicateKey> = Vec::new();
         let mut index_by_key: BTreeMap<&str, usize> = BTreeMap::new();
@@ -140,8 +140,8 @@ fn merge_paths(values: &[&str]) -> String {
     entries.join(";") + default_path
 }
 
-/// All directives in one value. Kong copies a value unchanged behind the directive's name, so it may contain further
-/// directives.
+/// All directives in one value. Kong copies a value unchanged behind the directive's name, so it
+/// may contain further directives.
 fn merge_directives(key: &str, values: &[&str]) -> Option<String> {
     let mut all: Vec<NginxSetting> = Vec::new();
     for setting in values.iter().flat_map(|value| split_settings(key, value)) {

@@ -1,7 +1,9 @@
-//! Writes the plugin servers that kctl runs: a name in `pluginserver_names` and a few lines for each.
+//! Writes the plugin servers that kctl runs: a name in `pluginserver_names` and a few lines for
+//! each.
 //!
-//! If the user has a server for the same plugin, kctl's *replaces* it: the user's server leaves that list, and a line
-//! `pluginserver_kctl_…_replaces` remembers it. So a rollback can list it again. Its own lines stay until the plugin is removed.
+//! If the user has a server for the same plugin, kctl's *replaces* it: the user's server leaves
+//! that list, and a line `pluginserver_kctl_…_replaces` remembers it. So a rollback can list it
+//! again. Its own lines stay until the plugin is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +88,8 @@ impl KongConf {
         self.to_map().into_iter().filter_map(replaced).collect()
     }
 
-    /// The user's server that runs `plugin`. go-pdk names the socket after the plugin, and Kong's default after the server.
+    /// The user's server that runs `plugin`. go-pdk names the socket after the plugin, and Kong's
+    /// default after the server.
     fn users_server(&self, plugin: &str) -> Option<String> {
         let runs_it = |server: &String| {
             let socket = self

@@ -35,7 +35,8 @@ impl KongConf {
             .collect()
     }
 
-    /// The text with a marked line added at the top level, below the comment that documents `key` if there is one.
+    /// The text with a marked line added at the top level, below the comment that documents `key`
+    /// if there is one.
     pub(super) fn with_line(&self, key: &str, value: &[u8]) -> Vec<u8> {
         let place = grammar::after_comment(&self.text, key).or(self.parsed.insert_before);
         self.with_line_at(place, key, value)
@@ -93,7 +94,8 @@ impl KongConf {
         &comment[grammar::trim(comment)] == MARK.as_bytes()
     }
 
-    /// Whether the mark stands above the line, because this Kong reads a comment after a list as part of it.
+    /// Whether the mark stands above the line, because this Kong reads a comment after a list as
+    /// part of it.
     fn marks_above(&self) -> bool {
         self.style.comments == Comments::FirstButNotInLists
     }

@@ -57,8 +57,8 @@ pub(super) const CUSTOM: &str = "custom_plugins";
 pub enum Comments {
     /// At the first `#` without a backslash right before it (3.2).
     Unescaped,
-    /// One character before the first `#` that follows a character other than a backslash. So `a#b` is an empty value,
-    /// and a value that begins with `#` is not a comment (0.10.4 to 3.1).
+    /// One character before the first `#` that follows a character other than a backslash. So `a#b`
+    /// is an empty value, and a value that begins with `#` is not a comment (0.10.4 to 3.1).
     WithCharacterBefore,
     /// At the first `#` (0.9.1 to 0.10.3).
     First,

@@ -1,7 +1,7 @@
 //! Adds names to a YAML list and removes names from it, and keeps the notation of the list.
 //!
-//! kctl puts a comment, the [`MARK`], behind a key that it adds, or behind the items that it adds to an
-//! empty key. So removing the last name can restore the original text.
+//! kctl puts a comment, the [`MARK`], behind a key that it adds, or behind the items that it adds
+//! to an empty key. So removing the last name can restore the original text.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -52,8 +52,8 @@ pub fn edit(
             }
 
             let last = items.last().map_or(key_line.end, |item| item.line.end);
-            // If kctl added all names to an empty list, mark the new ones too. Removing the last one then restores the
-            // list.
+            // If kctl added all names to an empty list, mark the new ones too. Removing the last
+            // one then restores the list.
             let all_added_by_kctl = items.iter().all(|item| is_marked(text, item)) && !*marked;
             let mark = if all_added_by_kctl {
                 format!(" {MARK}")
@@ -82,8 +82,8 @@ fn is_marked(text: &str, item: &Item) -> bool {
     text[item.line.clone()].trim_end().ends_with(MARK)
 }
 
-/// Removes all names. Deletes a key that kctl added, restores a key that was empty, and writes `[]` after a key whose
-/// names the user wrote.
+/// Removes all names. Deletes a key that kctl added, restores a key that was empty, and writes `[]`
+/// after a key whose names the user wrote.
 fn clear_block_list(
     text: &str,
     key: &str,
@@ -162,7 +162,8 @@ fn remove_ranges(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> Stri
     kept
 }
 
-/// The text with whole lines inserted at `at`, which is the beginning of a line or the end of the text.
+/// The text with whole lines inserted at `at`, which is the beginning of a line or the end of the
+/// text.
 fn insert_lines(text: &str, at: usize, lines: &[String], newline: &str) -> String {
     if lines.is_empty() {
         return text.to_owned();

@@ -1,7 +1,7 @@
 //! Finds a list of names in the lines of a YAML file, with the byte ranges that an edit needs.
 //!
-//! This is no YAML parser. It knows comments, block scalars (`key: |`), block lists and one-line lists
-//! in brackets. [`check`] rejects the notations that would mislead it.
+//! This is no YAML parser. It knows comments, block scalars (`key: |`), block lists and one-line
+//! lists in brackets. [`check`] rejects the notations that would mislead it.
 
 use std::ops::Range;
 
@@ -234,7 +234,8 @@ fn parse_block_list(lines: &[Line<'_>], key_index: usize) -> Result<ListNotation
             .strip_prefix('-')
             .filter(|rest| rest.starts_with(' '))
         else {
-            // Another key ends the list. A deeper line belongs to it, but in an unsupported notation.
+            // Another key ends the list. A deeper line belongs to it, but in an unsupported
+            // notation.
             if spaces.is_empty() && !code.starts_with('-') {
                 break;
             }
@@ -310,8 +311,8 @@ fn parse_name(text: &str) -> Option<String> {
     plain.then(|| name.to_owned())
 }
 
-/// Where to insert a missing key: below the comment that documents it, else at the end, else (when that would change
-/// the value before it) at the beginning.
+/// Where to insert a missing key: below the comment that documents it, else at the end, else (when
+/// that would change the value before it) at the beginning.
 fn insert_position(text: &str, lines: &[Line<'_>], key: &str) -> usize {
     if let Some(position) = end_of_commented_list(lines, key) {
         return position;

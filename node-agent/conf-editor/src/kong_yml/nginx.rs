@@ -1,4 +1,5 @@
-//! Reads and edits `lua_package_path` in the nginx configuration that a kong.yml carries as a block of text.
+//! Reads and edits `lua_package_path` in the nginx configuration that a kong.yml carries as a block
+//! of text.
 
 use std::ops::Range;
 use std::path::Path;

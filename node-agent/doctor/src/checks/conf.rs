@@ -117,7 +117,8 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
         .filter(|line| line.section.is_none() && !reported_lines.contains(&line.number));
 
     let Some(known_keys) = facts.rendered().map(|r| &r.known) else {
-        // Without a rendered configuration, report only keys that almost equal the key of the plugin list.
+        // Without a rendered configuration, report only keys that almost equal the key of the
+        // plugin list.
         let similar_lines = lines.filter(|line| distance(&line.key, facts.plugins_key()) == 1);
         return similar_lines
             .map(|line| report_unknown_key(facts, conf, line, Some(facts.plugins_key().into())))

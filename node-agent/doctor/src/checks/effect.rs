@@ -292,8 +292,8 @@ fn check_reloaded(facts: &Facts) -> Option<Finding> {
     Some(finding.fix(facts.reload_command()).repair(Repair::Load))
 }
 
-/// Whether the Admin API reports other plugins or another Lua path than the prepared ones. `None` if
-/// it reports neither setting.
+/// Whether the Admin API reports other plugins or another Lua path than the prepared ones. `None`
+/// if it reports neither setting.
 fn compare_running_with_prepared(facts: &Facts) -> Option<bool> {
     let prepared = facts.prepared()?;
     let running_path = facts.root()?.lua_package_path.as_ref();

@@ -1,4 +1,5 @@
-//! Checks that a plugin's files exist, are complete and unchanged, have no second copy, and are readable for Kong.
+//! Checks that a plugin's files exist, are complete and unchanged, have no second copy, and are
+//! readable for Kong.
 
 use std::path::{Path, PathBuf};
 
@@ -90,8 +91,8 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
         .detail("the master reads them as root, so a reload seems to work, but workers fail when they load a file later")
         .fix(format!("chmod a+rX {} && kong reload -p {}", paths.join(" "), facts.prefix.display()));
 
-    // Offer no repair for files outside a plugin's folder: Kong's user writes the Lua path, and could
-    // make root open any file to all users.
+    // Offer no repair for files outside a plugin's folder: Kong's user writes the Lua path, and
+    // could make root open any file to all users.
     let mut roots = Vec::new();
     for file in files.handlers.iter().chain(&files.schemas) {
         match find_kong_dir(file, name) {
@@ -100,7 +101,8 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
         }
     }
 
-    // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on purpose.
+    // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on
+    // purpose.
     let is_inside_tree = files
         .unreadable
         .iter()

@@ -1,7 +1,8 @@
-//! Checks that the node would survive a restart: the plugin list in kong.conf loads and contains every plugin in use.
+//! Checks that the node would survive a restart: the plugin list in kong.conf loads and contains
+//! every plugin in use.
 //!
-//! The main evidence is a scratch Kong that was started with that list. If none could run, the check
-//! only looks for missing files.
+//! The main evidence is a scratch Kong that was started with that list. If none could run, the
+//! check only looks for missing files.
 
 use std::collections::BTreeSet;
 
@@ -172,8 +173,8 @@ fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> 
     }
 }
 
-/// Whether the running Kong loaded the plugin although the scratch Kong could not: `init_worker` may need the database,
-/// which a scratch Kong does not have.
+/// Whether the running Kong loaded the plugin although the scratch Kong could not: `init_worker`
+/// may need the database, which a scratch Kong does not have.
 fn fails_only_in_scratch(facts: &Facts, code: &Code) -> bool {
     matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN)
         && facts.database.is_used
@@ -200,8 +201,8 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
                 add: Vec::new(),
                 remove: vec![name.to_owned()],
             };
-            // Ask first if healthy workers still run the plugin, if it may be in use, or if the node
-            // may have it after all.
+            // Ask first if healthy workers still run the plugin, if it may be in use, or if the
+            // node may have it after all.
             let is_serving = facts.is_loaded(name) && facts.log.worker_init.is_none();
             let is_use_unknown = used.is_none() && facts.is_running();
             let may_be_installed = facts.plugins.get(name).is_some_and(PluginFiles::may_exist)
@@ -266,7 +267,8 @@ fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
     let root = facts
         .root()
         .filter(|root| root.configured_plugins.is_some());
-    // Kong may load plugins that its list does not name, such as bundled ones that kctl does not know.
+    // Kong may load plugins that its list does not name, such as bundled ones that kctl does not
+    // know.
     let is_loaded_implicitly =
         |name: &str| root.is_some_and(|root| root.loads_implicitly(name, lists_bundled));
     used.iter()

@@ -1,4 +1,5 @@
-//! Checks `lua_package_path` for malformed entries, and for relative ones, which depend on where Kong is started.
+//! Checks `lua_package_path` for malformed entries, and for relative ones, which depend on where
+//! Kong is started.
 
 use kctl_shared::codes::Code;
 use kctl_shared::plural;

@@ -1,5 +1,5 @@
-//! Explains why Kong misses a plugin that is on the node: its name in the list is spelled differently,
-//! a folder stands where a Lua file should be, or its files are off the Lua path.
+//! Explains why Kong misses a plugin that is on the node: its name in the list is spelled
+//! differently, a folder stands where a Lua file should be, or its files are off the Lua path.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,8 @@ use crate::facts::PluginFiles;
 use crate::spelling::is_folder_of;
 use crate::{Facts, Finding, Repair, origin};
 
-/// Why a listed plugin does not load although files of it are on the node; `None` if there are none.
+/// Why a listed plugin does not load although files of it are on the node; `None` if there are
+/// none.
 pub fn diagnose_listed_plugin(facts: &Facts, name: &str) -> Option<Finding> {
     let files = facts
         .plugins
@@ -19,7 +20,8 @@ pub fn diagnose_listed_plugin(facts: &Facts, name: &str) -> Option<Finding> {
     check_name(facts, name, files).or_else(|| diagnose_files(facts, name))
 }
 
-/// Like [`diagnose_listed_plugin`], but without the check of the name, for a plugin that may not be listed.
+/// Like [`diagnose_listed_plugin`], but without the check of the name, for a plugin that may not be
+/// listed.
 pub fn diagnose_files(facts: &Facts, name: &str) -> Option<Finding> {
     let files = facts
         .plugins
@@ -152,8 +154,8 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     ))
 }
 
-/// `kong/plugins/NAME` below the entry of the Lua path that is nearest to the files. Ignores the entries for kctl's own
-/// releases, and Kong's default entries below `/`.
+/// `kong/plugins/NAME` below the entry of the Lua path that is nearest to the files. Ignores the
+/// entries for kctl's own releases, and Kong's default entries below `/`.
 fn find_expected_dir(
     path: &str,
     directory: &Path,
@@ -191,7 +193,8 @@ fn count_shared_components(one: &Path, other: &Path) -> usize {
         .count()
 }
 
-/// Advises a new Lua path if the files have the layout that Lua needs, else the command that moves them.
+/// Advises a new Lua path if the files have the layout that Lua needs, else the command that moves
+/// them.
 fn suggest_fix(
     facts: &Facts,
     path: &str,

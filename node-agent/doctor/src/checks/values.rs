@@ -1,5 +1,5 @@
-//! Finds values in kong.conf that Kong cuts off at a `#`, which it takes for the start of a comment.
-//! A typical case is a password.
+//! Finds values in kong.conf that Kong cuts off at a `#`, which it takes for the start of a
+//! comment. A typical case is a password.
 
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::Comments;
@@ -36,7 +36,8 @@ fn may_be_cut(facts: &Facts, line: &Line) -> bool {
         || (line.has_comment && line.key == "pg_password" && is_login_rejected(facts))
 }
 
-/// Whether the database may have rejected Kong's settings. A server that is down proves nothing about them.
+/// Whether the database may have rejected Kong's settings. A server that is down proves nothing
+/// about them.
 fn is_login_rejected(facts: &Facts) -> bool {
     let trouble = facts
         .database
@@ -75,7 +76,8 @@ fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
     }
     let finding =
         finding.fix(facts.then_load(&format!("write `\\#` for `#` in line {number} of {path}")));
-    // Repair only if the database rejects the value that Kong reads. A working value may have been adapted to the cut.
+    // Repair only if the database rejects the value that Kong reads. A working value may have been
+    // adapted to the cut.
     if let Some(escaped_value) = &line.escaped_value
         && key.starts_with("pg_")
         && is_login_rejected(facts)

@@ -8,8 +8,8 @@ use crate::{Facts, Finding, Repair};
 
 /// Completes a finding about `line`, whose key was meant to be the one that lists plugins.
 ///
-/// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled plugins, and with a
-/// misspelt `plugins` Kong loads the bundled ones.
+/// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled
+/// plugins, and with a misspelt `plugins` Kong loads the bundled ones.
 pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
     let key = facts.plugins_key();
     let path = facts.conf_path.display();

@@ -1,7 +1,8 @@
 //! Tells the doctor where a node's Kong is, and which settings it starts with.
 //!
-//! The settings are kong.conf with the `KONG_…` variables that override it. A container may have only
-//! variables. Under `kctl node-agent run`, the doctor reads the copy of kong.conf that the agent edits.
+//! The settings are kong.conf with the `KONG_…` variables that override it. A container may have
+//! only variables. Under `kctl node-agent run`, the doctor reads the copy of kong.conf that the
+//! agent edits.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,7 +62,8 @@ pub(super) struct Settings {
 }
 
 impl KongLocation {
-    /// The Kong that this process would start, or the one of the `run` in its container. The caller may override each field.
+    /// The Kong that this process would start, or the one of the `run` in its container. The caller
+    /// may override each field.
     pub fn detect(
         conf: Option<PathBuf>,
         bin: PathBuf,
@@ -121,7 +123,8 @@ impl KongLocation {
         };
         file.check_readable_by(|| cli.identity.clone())?;
 
-        // A container that has no file takes its settings from the variables of every process in it.
+        // A container that has no file takes its settings from the variables of every process in
+        // it.
         let is_container = is_under_run || (file.is_new && cli.identity.source == Source::Guess);
         let variables = if is_container {
             variables.clone()
@@ -144,8 +147,8 @@ impl KongLocation {
             source,
         };
 
-        // Beside a running Kong that has a file, the variables of this process may not be Kong's. Its
-        // prefix shows those.
+        // Beside a running Kong that has a file, the variables of this process may not be Kong's.
+        // Its prefix shows those.
         if source == ConfSource::Environment || !is_running {
             self.merge_variables(&mut settings, &variables);
         }

@@ -1,4 +1,5 @@
-//! Collects the uncaught Lua errors that Kong's serving workers logged in the last minute, and the crashes of that time.
+//! Collects the uncaught Lua errors that Kong's serving workers logged in the last minute, and the
+//! crashes of that time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

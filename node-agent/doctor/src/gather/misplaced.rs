@@ -1,5 +1,5 @@
-//! Searches for a plugin near the places where Lua looks for it: a folder too high or too low, beside kong.conf, or in
-//! the tree of another Lua or of a single user.
+//! Searches for a plugin near the places where Lua looks for it: a folder too high or too low,
+//! beside kong.conf, or in the tree of another Lua or of a single user.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
@@ -44,7 +44,8 @@ pub fn list_installed(lua_path: &str, directory: &Path) -> BTreeSet<String> {
         .collect()
 }
 
-/// The folder in which Lua looks for the handler of plugin `name`, and the names of the files in it.
+/// The folder in which Lua looks for the handler of plugin `name`, and the names of the files in
+/// it.
 pub fn find_folder_without_handler(
     name: &str,
     lua_path: &str,
@@ -60,12 +61,13 @@ pub fn find_folder_without_handler(
     Some((folder, names))
 }
 
-/// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the folder of kong.conf),
-/// and their parents.
+/// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the
+/// folder of kong.conf), and their parents.
 pub fn choose_start_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
     let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
-    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner keeps plugins.
+    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner
+    // keeps plugins.
     let (default_roots, custom_roots): (Vec<_>, Vec<_>) =
         roots.partition(|root| matches!(*root, "" | "./"));
     // Each root has a rank, which grows by one for each step to a parent.

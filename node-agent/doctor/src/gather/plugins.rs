@@ -122,7 +122,8 @@ fn is_missing(files: &PluginFiles) -> bool {
     files.folders.is_empty() && files.handlers.is_empty()
 }
 
-/// Whether the running Kong or the scratch Kong has loaded the plugin, and the latter did not fail on it.
+/// Whether the running Kong or the scratch Kong has loaded the plugin, and the latter did not fail
+/// on it.
 fn is_known_to_load(facts: &Facts, name: &str) -> bool {
     let has_failed = facts
         .load_failures
@@ -173,7 +174,8 @@ fn find_shadowed_bundled_plugins(facts: &Facts, own_path: &str) -> BTreeMap<Stri
         let Some(handler) = resolve::resolve(&path, &facts.directory, &module) else {
             continue;
         };
-        // The path may contain Kong's own tree on purpose. The handler is kong/plugins/NAME/handler.lua.
+        // The path may contain Kong's own tree on purpose. The handler is
+        // kong/plugins/NAME/handler.lua.
         let is_kongs_own = handler
             .ancestors()
             .nth(3)
@@ -185,7 +187,8 @@ fn find_shadowed_bundled_plugins(facts: &Facts, own_path: &str) -> BTreeMap<Stri
     shadowed
 }
 
-/// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the path.
+/// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the
+/// path.
 fn default_lua_path(bin: &Path) -> String {
     let root = fs::canonicalize(bin)
         .ok()

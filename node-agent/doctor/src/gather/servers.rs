@@ -66,7 +66,8 @@ fn next_start_servers(
     plugin_servers::configured(|key| get(key).cloned(), kong)
 }
 
-/// The servers whose query or start command cannot run. A server needs no start command if something else starts it.
+/// The servers whose query or start command cannot run. A server needs no start command if
+/// something else starts it.
 fn find_broken(servers: &[PluginServer], directory: &Path) -> Vec<BrokenPluginServer> {
     servers
         .iter()

@@ -1,9 +1,10 @@
-//! Tests the node's files with Kong's own commands. These run in scratch prefixes, so that the running
-//! Kong is not touched.
+//! Tests the node's files with Kong's own commands. These run in scratch prefixes, so that the
+//! running Kong is not touched.
 //!
 //! 1. Render kong.conf with `kong prepare`, and compare the result with the node's prefix.
 //! 2. Check the database and its migrations.
-//! 3. Start a scratch Kong with the list of plugins. Leave out each plugin that fails, and try again.
+//! 3. Start a scratch Kong with the list of plugins. Leave out each plugin that fails, and try
+//!    again.
 //! 4. Parse the declarative configuration.
 
 use std::collections::BTreeSet;
@@ -47,7 +48,8 @@ const MAX_QUOTED_LINES: usize = 6;
 /// The version that Kong reports, and its dialect.
 ///
 /// # Errors
-/// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
+/// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`,
+/// `KONG_VERSION_UNSUPPORTED`.
 pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), Failure> {
     let cli = Cli::new(
         &location.bin,
@@ -149,8 +151,8 @@ impl Trials<'_> {
         }
     }
 
-    /// Discards the errors of a scratch Kong that could not reach the node's database. They say nothing
-    /// about plugins.
+    /// Discards the errors of a scratch Kong that could not reach the node's database. They say
+    /// nothing about plugins.
     fn discard_if_database_down(&self, facts: &mut Facts) {
         let outage = facts.load_failures.iter().flatten().find(|refused| {
             refused.plugin.is_none() && kong_messages::is_about_database(&refused.failure.message)
@@ -575,7 +577,8 @@ fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
     prefix.join("doctor")
 }
 
-/// Names of the entities in an exported configuration: the top-level `plugins` list has one object each.
+/// Names of the entities in an exported configuration: the top-level `plugins` list has one object
+/// each.
 fn plugin_names(text: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let mut is_in_plugins = false;

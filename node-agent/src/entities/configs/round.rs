@@ -38,7 +38,8 @@ const CONCURRENT_WRITES: usize = 10;
 /// Pause before a rejected configuration is written again. The cause may be gone by then, for
 /// example a plugin that was not loaded.
 const REFUSAL_RETRY_PAUSE: Duration = Duration::from_secs(60);
-/// After this time, a complete comparison is made even if no entity changed: a plugin can get another schema.
+/// After this time, a complete comparison is made even if no entity changed: a plugin can get
+/// another schema.
 const FULL_COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Runs rounds, and keeps what one round needs from the last.
@@ -50,7 +51,8 @@ pub(super) struct ConfigWorker {
     cached_set: Option<(ConfigTask, ConfigSet)>,
     /// Kong's entities when they were last found to be as the task wants them.
     last_in_sync: Option<LastInSync>,
-    /// The task for which this agent found that Kong has the revision. What differs from then on was changed by others.
+    /// The task for which this agent found that Kong has the revision. What differs from then on
+    /// was changed by others.
     finished_task: Option<FinishedTask>,
     /// When Kong last rejected a configuration.
     refused_at: Option<Instant>,
@@ -100,7 +102,8 @@ impl ConfigWorker {
         self.last_in_sync = None;
     }
 
-    /// Compares once and writes the differences, if the task says so. Returns whether it wrote anything.
+    /// Compares once and writes the differences, if the task says so. Returns whether it wrote
+    /// anything.
     pub async fn run_round(
         &mut self,
         task: &ConfigTask,
@@ -109,7 +112,8 @@ impl ConfigWorker {
     ) -> Result<bool, Failure> {
         ensure_lease_lasts(&self.lease)?;
 
-        // Read before the comparison, so that a change during the comparison is found in the next round.
+        // Read before the comparison, so that a change during the comparison is found in the next
+        // round.
         let digest = self.gateway.configuration_digest().await?;
         if self.is_still_in_sync(task, digest) {
             report.late = self.find_late_planes(task, spec).await?;
@@ -166,7 +170,8 @@ impl ConfigWorker {
         report_differences(report, diff, &remaining, set, spec);
         report.late = self.find_late_planes(task, spec).await?;
 
-        // Only a round that wrote nothing shows that Kong matches. The next round checks what this one wrote.
+        // Only a round that wrote nothing shows that Kong matches. The next round checks what this
+        // one wrote.
         if !has_written {
             self.record_round_without_writes(task, digest, report);
         }
@@ -204,8 +209,8 @@ impl ConfigWorker {
         }
     }
 
-    /// Makes the writes unless the task is held, and adds those that Kong rejects to `diff.refused`.
-    /// Returns whether it tried to change an entity.
+    /// Makes the writes unless the task is held, and adds those that Kong rejects to
+    /// `diff.refused`. Returns whether it tried to change an entity.
     async fn write_changes(
         &self,
         task: &ConfigTask,
@@ -220,7 +225,8 @@ impl ConfigWorker {
             None
         };
 
-        // Note the lease before the leader confirms the task, so that a gap from then on stops the writes to entities.
+        // Note the lease before the leader confirms the task, so that a gap from then on stops the
+        // writes to entities.
         let window = WriteWindow::new(&self.lease);
         if super::must_confirm_task(changes_entities || edit.is_some()) {
             self.exchange.confirm(task).await?;
@@ -238,7 +244,8 @@ impl ConfigWorker {
                 diff.refused.insert(id, failure);
             }
         } else if changes_entities {
-            // Record what the data planes run before entities change, to tell later which ones are behind.
+            // Record what the data planes run before entities change, to tell later which ones are
+            // behind.
             self.gateway.record_data_planes().await?;
             for batch in split_into_batches(writes, &diff.due) {
                 let refused = self
@@ -250,8 +257,8 @@ impl ConfigWorker {
         Ok(changes_entities)
     }
 
-    /// Finds the data planes that have not loaded the last write. Only a revision that is not applied
-    /// yet, and an operation at its end, wait for them.
+    /// Finds the data planes that have not loaded the last write. Only a revision that is not
+    /// applied yet, and an operation at its end, wait for them.
     async fn find_late_planes(
         &self,
         task: &ConfigTask,
@@ -281,7 +288,8 @@ impl ConfigWorker {
         kong.mark_secret(&spec.secrets);
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
 
-        // Fit the entries to the schemas of the running releases, and compare those that Kong can have.
+        // Fit the entries to the schemas of the running releases, and compare those that Kong can
+        // have.
         let set = set.align_with_kong(&kong);
         let mut fitted_entries = set.entries.clone();
         for entry in &mut fitted_entries {
@@ -355,8 +363,8 @@ impl ConfigWorker {
         })
     }
 
-    /// The ids of the entities that differ only in fields which their plugin has just gained. That is no drift: kctl has kept
-    /// these values while the former release ran.
+    /// The ids of the entities that differ only in fields which their plugin has just gained. That
+    /// is no drift: kctl has kept these values while the former release ran.
     fn find_ids_with_new_fields(&self, spec: &NodeSpec, changes: &[Change]) -> BTreeSet<String> {
         let mut ids = BTreeSet::new();
         for (plugin, release) in &spec.finishing {
@@ -480,8 +488,9 @@ fn report_differences(
     report.scans += 1;
 }
 
-/// The time in which a node may write, which begins when the leader confirms its task. It ends with the first gap in the
-/// lease, even if the lease is renewed later: during the gap, another node can have got the task.
+/// The time in which a node may write, which begins when the leader confirms its task. It ends with
+/// the first gap in the lease, even if the lease is renewed later: during the gap, another node can
+/// have got the task.
 struct WriteWindow<'a> {
     lease: &'a Lease,
     until: Mutex<Option<Instant>>,
@@ -511,8 +520,9 @@ impl<'a> WriteWindow<'a> {
     }
 }
 
-/// Splits ordered writes into batches whose writes do not depend on each other: an entity with an instance name is written
-/// alone, and deletions are apart from the creations that take their place.
+/// Splits ordered writes into batches whose writes do not depend on each other: an entity with an
+/// instance name is written alone, and deletions are apart from the creations that take their
+/// place.
 fn split_into_batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
     let is_named = |write: &Write| {
         let change = &changes[write.change];

@@ -18,8 +18,9 @@ use super::{
 };
 
 impl AdminApi {
-    /// All plugin entities of the default workspace, the schemas of the needed and the configured plugins, and the objects
-    /// that plugins can be limited to. A plugin that is not enabled has no schema.
+    /// All plugin entities of the default workspace, the schemas of the needed and the configured
+    /// plugins, and the objects that plugins can be limited to. A plugin that is not enabled has no
+    /// schema.
     ///
     /// # Errors
     /// As [`Self::root`].
@@ -30,7 +31,8 @@ impl AdminApi {
         self.add_schemas(&base, &mut snapshot, plugins.clone())
             .await?;
 
-        // Read the collections concurrently, so that Kong's workers and its database share the work.
+        // Read the collections concurrently, so that Kong's workers and its database share the
+        // work.
         let plugins_path = format!("{base}/plugins");
         let services_path = format!("{base}/services");
         let routes_path = format!("{base}/routes");
@@ -62,7 +64,8 @@ impl AdminApi {
         Ok(snapshot)
     }
 
-    /// The service, route and consumer that a plugin entity applies to, by name where they have one.
+    /// The service, route and consumer that a plugin entity applies to, by name where they have
+    /// one.
     pub async fn scope_of(&self, entity: &Value) -> Scope {
         let mut scope = entity.as_object().map(live_scope).unwrap_or_default();
         for kind in ScopeKind::ALL {
@@ -115,7 +118,8 @@ impl AdminApi {
         ))
     }
 
-    /// Kong Enterprise answers 403 without a licence for consumer groups, or without the right to read them.
+    /// Kong Enterprise answers 403 without a licence for consumer groups, or without the right to
+    /// read them.
     async fn consumer_groups(&self, path: &str) -> Result<Vec<Object>, Failure> {
         match self.request(Method::GET, &format!("{path}?size=1")).await? {
             (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(Vec::new()),
@@ -143,7 +147,8 @@ impl AdminApi {
         unreadable.map_or(Ok(objects), Err)
     }
 
-    /// The plugin's schema in the workspace with the path `base`; `None` if the plugin is not enabled.
+    /// The plugin's schema in the workspace with the path `base`; `None` if the plugin is not
+    /// enabled.
     pub async fn schema(&self, base: &str, plugin: &str) -> Result<Option<Schema>, Failure> {
         let path = format!("{base}/schemas/plugins/{}", percent_encode(plugin));
         let Some(value) = self.get_optional(&path).await? else {
@@ -154,7 +159,8 @@ impl AdminApi {
             .map_err(|e| bad_response(&format!("{path}: {e}")))
     }
 
-    /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the field.
+    /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the
+    /// field.
     ///
     /// # Errors
     /// As [`Self::root`].

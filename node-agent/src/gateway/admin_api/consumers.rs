@@ -54,7 +54,8 @@ impl Search {
 }
 
 impl AdminApi {
-    /// The consumers with these ids, usernames or custom ids. The effort depends on the number of references.
+    /// The consumers with these ids, usernames or custom ids. The effort depends on the number of
+    /// references.
     pub(super) async fn consumers(
         &self,
         base: &str,
@@ -105,7 +106,8 @@ impl AdminApi {
         Ok(search.found.into_values().collect())
     }
 
-    /// Looks one consumer up by id or username, and then by custom id. Returns null if there is none.
+    /// Looks one consumer up by id or username, and then by custom id. Returns null if there is
+    /// none.
     async fn look_up_consumer(&self, path: &str, reference: &str) -> Result<Value, Failure> {
         if is_safe_in_path(reference)
             && let Some(row) = self

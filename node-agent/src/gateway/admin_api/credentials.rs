@@ -1,4 +1,5 @@
-//! Credentials for Kong's APIs. Their files are read for each request, because they may be replaced at any time.
+//! Credentials for Kong's APIs. Their files are read for each request, because they may be replaced
+//! at any time.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::path::PathBuf;
@@ -55,8 +56,8 @@ impl Credentials {
         Ok(Some(value))
     }
 
-    /// Recognizes the page with which nginx at `url` rejects a client. It completes the handshake and answers 400, as
-    /// Kong does to an invalid entity.
+    /// Recognizes the page with which nginx at `url` rejects a client. It completes the handshake
+    /// and answers 400, as Kong does to an invalid entity.
     pub(super) fn find_certificate_rejection(
         &self,
         url: &str,
@@ -82,7 +83,8 @@ impl Credentials {
 }
 
 impl AdminApi {
-    /// Checks that kctl and an API with TLS accept each other's certificates. Other failures do not count.
+    /// Checks that kctl and an API with TLS accept each other's certificates. Other failures do not
+    /// count.
     ///
     /// # Errors
     /// `ADMIN_API_UNTRUSTED`, `ADMIN_API_REFUSED`, `CERTIFICATE_INVALID`.

@@ -1,10 +1,12 @@
 //! Tells an outage of Kong's database from a fault of Kong or of a plugin.
 //!
-//! Without its database, Kong's APIs answer 500 or not at all, as they do with a broken plugin. Every request passes here, so all
-//! callers get the same `DATABASE_UNREACHABLE`. A check decides, never the words of an error:
+//! Without its database, Kong's APIs answer 500 or not at all, as they do with a broken plugin.
+//! Every request passes here, so all callers get the same `DATABASE_UNREACHABLE`. A check decides,
+//! never the words of an error:
 //!
 //! - The database *refuses* if `/status` says that it is not reachable.
-//! - It *hangs* if `/status` gets no answer, while the workers answer a request that needs no database.
+//! - It *hangs* if `/status` gets no answer, while the workers answer a request that needs no
+//!   database.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,8 @@ use crate::gateway::conf::kong_env::KongEnv;
 
 /// Kong connects to its database for each answer to this path.
 const STATUS: &str = "/status";
-/// The database hangs if, in each of so many rounds, workers answer a simple request but not [`STATUS`].
+/// The database hangs if, in each of so many rounds, workers answer a simple request but not
+/// [`STATUS`].
 const ROUNDS: usize = 4;
 const ROUND: Duration = Duration::from_millis(700);
 /// Postgres's `SSLRequest`. A server answers it with one byte, before any login.
@@ -39,7 +42,8 @@ pub(super) enum OutageKind {
 }
 
 impl OutageKind {
-    /// For how long requests still fail once the database is back. A hanging request waits for `pg_timeout`, by default 5 seconds.
+    /// For how long requests still fail once the database is back. A hanging request waits for
+    /// `pg_timeout`, by default 5 seconds.
     fn recovery_time(self) -> Duration {
         match self {
             Self::Refuses => Duration::from_secs(1),
@@ -116,8 +120,8 @@ impl Database {
         })
     }
 
-    /// Records an outage, and returns its failure. That is the same on all nodes of the database, so
-    /// that the status shows one problem for them.
+    /// Records an outage, and returns its failure. That is the same on all nodes of the database,
+    /// so that the status shows one problem for them.
     pub fn record(&self, kind: OutageKind) -> Failure {
         let name = self
             .address
@@ -189,8 +193,8 @@ impl AdminApi {
         };
         let asked_at = Instant::now();
         let hang = async {
-            // A connection from Kong's pool passes Kong's check even if the database hangs. Each check
-            // uses one such connection up, so repeat it.
+            // A connection from Kong's pool passes Kong's check even if the database hangs. Each
+            // check uses one such connection up, so repeat it.
             while self.watch_for_hang(database).await.is_ok() {}
             database.last_outage.ongoing()
         };
@@ -201,7 +205,8 @@ impl AdminApi {
             Some(outage) = hang, if method == Method::GET => return Err(outage),
         };
 
-        // Blame the database only for these two failures, and only if it was down during the request.
+        // Blame the database only for these two failures, and only if it was down during the
+        // request.
         match &response {
             Ok((StatusCode::INTERNAL_SERVER_ERROR, _)) => {
                 let _records_an_outage = self.check_database().await;
@@ -222,7 +227,8 @@ impl AdminApi {
     }
 
     /// Runs beside a request that needs the database. It first waits one round, so that a fast
-    /// request costs nothing extra. A round in which the workers themselves are slow does not count.
+    /// request costs nothing extra. A round in which the workers themselves are slow does not
+    /// count.
     async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
         sleep(ROUND).await;
         // Each round asks anew, because one request may wait for a single busy worker.

@@ -52,11 +52,12 @@ impl AdminApi {
         Ok(schemas)
     }
 
-    /// Loads the whole configuration, unless Kong already runs it. Returns the plugin entities that Kong rejects, by id; then it
-    /// keeps its present configuration.
+    /// Loads the whole configuration, unless Kong already runs it. Returns the plugin entities that
+    /// Kong rejects, by id; then it keeps its present configuration.
     ///
     /// # Errors
-    /// `DECLARATIVE_CONFIG_INVALID` when Kong rejects something else in it. Otherwise as [`Self::root`].
+    /// `DECLARATIVE_CONFIG_INVALID` when Kong rejects something else in it. Otherwise as
+    /// [`Self::root`].
     pub async fn load_declarative(&self, text: &str) -> Result<BTreeMap<String, Failure>, Failure> {
         const PATH: &str = "/config?check_hash=1&flatten_errors=1";
         let body = json!({ "config": text }).to_string();

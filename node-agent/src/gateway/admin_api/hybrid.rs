@@ -10,8 +10,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{AdminApi, to_printable_line, workspace_path};
 
-/// A data plane is connected if it reported within this time. It reports its configuration every 30 seconds, and at
-/// once after a change.
+/// A data plane is connected if it reported within this time. It reports its configuration every 30
+/// seconds, and at once after a change.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 
 /// A Kong that gets its configuration from a control plane.
@@ -24,7 +24,8 @@ pub struct DataPlane {
     pub config_hash: String,
     /// The time since then.
     pub silent_for: Duration,
-    /// Kong's `sync_status`, if the control plane sends it nothing because it could not run the configuration.
+    /// Kong's `sync_status`, if the control plane sends it nothing because it could not run the
+    /// configuration.
     pub incompatible: Option<String>,
 }
 
@@ -35,7 +36,8 @@ impl DataPlane {
 }
 
 impl AdminApi {
-    /// All data planes that reported to the control plane in the last weeks; empty when this Kong keeps no such list.
+    /// All data planes that reported to the control plane in the last weeks; empty when this Kong
+    /// keeps no such list.
     ///
     /// # Errors
     /// As [`Self::root`].
@@ -68,8 +70,9 @@ impl AdminApi {
         Ok(planes)
     }
 
-    /// A digest of the plugin entities that data planes get: not the disabled ones, nor those of a disabled service. Like the
-    /// hash of a data plane, it is the same again after an entity was created and deleted.
+    /// A digest of the plugin entities that data planes get: not the disabled ones, nor those of a
+    /// disabled service. Like the hash of a data plane, it is the same again after an entity was
+    /// created and deleted.
     ///
     /// # Errors
     /// As [`Self::root`].

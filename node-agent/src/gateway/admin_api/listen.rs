@@ -1,4 +1,5 @@
-//! Finds the listener of one of Kong's servers that this machine can reach, and builds an HTTP client for it.
+//! Finds the listener of one of Kong's servers that this machine can reach, and builds an HTTP
+//! client for it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod tls;
@@ -26,8 +27,8 @@ word_enum! {
 }
 
 impl Server {
-    /// The files of its certificates. Kong writes generated ones and those given as content into its prefix.
-    /// `.kong_env` has their paths, but keeps a vault reference as it is.
+    /// The files of its certificates. Kong writes generated ones and those given as content into
+    /// its prefix. `.kong_env` has their paths, but keeps a vault reference as it is.
     fn certificates<'a>(self, setting: impl Fn(&str) -> Option<&'a str>) -> Vec<PathBuf> {
         let name = self.as_str();
         let prefix = Path::new(setting("prefix").unwrap_or_default());
@@ -66,7 +67,8 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// Chooses from a list like `127.0.0.1:8001 reuseport, 127.0.0.1:8444 http2 ssl`. `setting` reads `.kong_env`.
+    /// Chooses from a list like `127.0.0.1:8001 reuseport, 127.0.0.1:8444 http2 ssl`. `setting`
+    /// reads `.kong_env`.
     pub fn of<'a>(server: Server, setting: impl Fn(&str) -> Option<&'a str>) -> Self {
         let list = setting(&format!("{server}_listen"))
             .unwrap_or_default()
@@ -154,8 +156,9 @@ impl Endpoint {
         self.certificates.is_some()
     }
 
-    /// Sends the name in the Host header `host` as the TLS server name (SNI), still to the same address. Kong then
-    /// chooses among its certificate entities, which the agent does not know, so the client accepts any certificate.
+    /// Sends the name in the Host header `host` as the TLS server name (SNI), still to the same
+    /// address. Kong then chooses among its certificate entities, which the agent does not know, so
+    /// the client accepts any certificate.
     #[must_use]
     pub fn for_host(self, host: &str) -> Self {
         if !self.is_encrypted() {
@@ -177,8 +180,8 @@ impl Endpoint {
         }
     }
 
-    /// A client that uses no proxy and follows no redirect. Every request has its own connection, because an old
-    /// worker may answer a kept one long after a reload.
+    /// A client that uses no proxy and follows no redirect. Every request has its own connection,
+    /// because an old worker may answer a kept one long after a reload.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID` if `client_certificate` cannot be used.

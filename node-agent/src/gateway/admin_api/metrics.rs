@@ -10,7 +10,8 @@ use serde::Deserialize;
 use super::scrape::Scrape;
 use super::{AdminApi, read_body, status_failure};
 
-/// Largest `/metrics` answer that is read, in bytes. It is parsed as a stream and never held in memory.
+/// Largest `/metrics` answer that is read, in bytes. It is parsed as a stream and never held in
+/// memory.
 pub(super) const MAX_METRICS: usize = 32 << 20;
 
 /// Clients are made for each use, so the count belongs to the process.
@@ -20,7 +21,8 @@ pub(super) fn count_request() {
     SENT.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Requests that this process has sent to Kong's APIs. They are part of [`ServerGauges::total_requests`].
+/// Requests that this process has sent to Kong's APIs. They are part of
+/// [`ServerGauges::total_requests`].
 pub fn requests_sent() -> u64 {
     SENT.load(Ordering::Relaxed)
 }
@@ -46,7 +48,8 @@ impl AdminApi {
             .is_ok()
     }
 
-    /// Requests that Kong answered since its start; `None` when it does not count them by status code.
+    /// Requests that Kong answered since its start; `None` when it does not count them by status
+    /// code.
     ///
     /// # Errors
     /// As [`Self::root`]; `ADMIN_API_BAD_ANSWER` where the plugin is not loaded.

@@ -1,4 +1,5 @@
-//! One page of a collection. Its rows stay text until they are read: as a tree, a page takes several megabytes.
+//! One page of a collection. Its rows stay text until they are read: as a tree, a page takes
+//! several megabytes.
 
 use kctl_shared::spec::Failure;
 use serde::Deserialize;

@@ -1,7 +1,8 @@
 //! Sends single requests to Kong's APIs, and turns their responses into values or failures.
 //!
 //! It copes with responses that are not JSON, too large or endless. From the bottom up,
-//! `send_with_retries` retries, `exchange` reads the body, and `send` recognizes an outage of the database.
+//! `send_with_retries` retries, `exchange` reads the body, and `send` recognizes an outage of the
+//! database.
 
 use futures_util::StreamExt as _;
 use kctl_net::http;
@@ -35,8 +36,8 @@ impl AdminApi {
         parse_response(path, status, &body)
     }
 
-    /// Sends a request. Retries when the connection closes without an answer: the worker may have shut down, and
-    /// another one will answer.
+    /// Sends a request. Retries when the connection closes without an answer: the worker may have
+    /// shut down, and another one will answer.
     pub(super) async fn send_with_retries(
         &self,
         method: Method,

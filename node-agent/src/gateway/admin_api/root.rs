@@ -1,4 +1,5 @@
-//! Asks Kong which plugins it has loaded and which are in use: at `GET /`, or by other routes where that fails.
+//! Asks Kong which plugins it has loaded and which are in use: at `GET /`, or by other routes where
+//! that fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,11 +46,12 @@ impl Root {
     }
 }
 
-/// Marks a node whose `GET /` may answer 500 although nothing is wrong. In Kong 3.9, the worker that runs a plugin server
-/// cannot encode that answer.
+/// Marks a node whose `GET /` may answer 500 although nothing is wrong. In Kong 3.9, the worker
+/// that runs a plugin server cannot encode that answer.
 #[derive(Clone, Debug)]
 pub(super) struct RootWorkaround {
-    /// This version has the fault. kctl does not even try, because Kong would log an error each time.
+    /// This version has the fault. kctl does not even try, because Kong would log an error each
+    /// time.
     always_fails: bool,
     prepared_plugins: Option<Vec<String>>,
 }
@@ -71,8 +73,8 @@ impl AdminApi {
     /// Asks one worker which plugins it has loaded, and which have entities.
     ///
     /// # Errors
-    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx), `ADMIN_API_BAD_ANSWER`,
-    /// `DATABASE_UNREACHABLE`, and those of [`Self::check_certificates`].
+    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx),
+    /// `ADMIN_API_BAD_ANSWER`, `DATABASE_UNREACHABLE`, and those of [`Self::check_certificates`].
     pub async fn root(&self) -> Result<Root, Failure> {
         let Some(root_workaround) = &self.root_workaround else {
             return self.get_root().await;
@@ -120,8 +122,8 @@ impl AdminApi {
                 .into_iter()
                 .collect(),
             configured_plugins: object.get("configuration").map(|settings| {
-                // Before 0.14 `plugins` is everything that is loaded, as an object, and what was added has its own
-                // list.
+                // Before 0.14 `plugins` is everything that is loaded, as an object, and what was
+                // added has its own list.
                 let lists = ["plugins", "custom_plugins"].map(|key| strings(settings.get(key)));
                 lists.concat()
             }),
@@ -133,8 +135,8 @@ impl AdminApi {
     }
 }
 
-/// Parses the loaded plugins. Since Kong 3.0 they map a name to `{version, priority}`, and since 0.9
-/// to `true`. Before, they are a list of names.
+/// Parses the loaded plugins. Since Kong 3.0 they map a name to `{version, priority}`, and since
+/// 0.9 to `true`. Before, they are a list of names.
 fn parse_loaded_plugins(value: &Value) -> BTreeMap<String, Option<String>> {
     let Some(object) = value.as_object() else {
         return strings(Some(value))

@@ -1,7 +1,9 @@
-//! Reads the counters of answers from Kong's `/metrics` as a stream, with at most one line in memory.
+//! Reads the counters of answers from Kong's `/metrics` as a stream, with at most one line in
+//! memory.
 //!
-//! The plugin `prometheus` counts what it is configured for: since Kong 3.0 `kong_http_requests_total` (with
-//! `status_code_metrics`), before it `kong_http_status`. No Kong has both. Both name the code in a label.
+//! The plugin `prometheus` counts what it is configured for: since Kong 3.0
+//! `kong_http_requests_total` (with `status_code_metrics`), before it `kong_http_status`. No Kong
+//! has both. Both name the code in a label.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::timeline::Counts;
@@ -9,8 +11,8 @@ use kctl_shared::timeline::Counts;
 const COUNTERS: [&[u8]; 2] = [b"kong_http_requests_total{", b"kong_http_status{"];
 /// Every version also has this metric, even before the first request.
 const MARKER_METRIC: &[u8] = b"kong_nginx_metric_errors_total";
-/// Longest line that is read, in bytes: many times the length of the names of service, route and consumer. Longer lines
-/// are ignored, before a reload as well as after it.
+/// Longest line that is read, in bytes: many times the length of the names of service, route and
+/// consumer. Longer lines are ignored, before a reload as well as after it.
 const MAX_LINE: usize = 16 << 10;
 /// Lua cannot count one by one beyond 2^53, so larger values are not counters.
 const MAX_COUNT: f64 = 9e15;
@@ -36,7 +38,8 @@ impl Scrape {
         self.extend_line(bytes);
     }
 
-    /// The sums; `None` if this Kong has no such counters. A counter without any requests yet is zero.
+    /// The sums; `None` if this Kong has no such counters. A counter without any requests yet is
+    /// zero.
     pub fn end(mut self) -> Option<Counts> {
         self.end_line();
         self.counts.or(self.has_marker.then(Counts::default))

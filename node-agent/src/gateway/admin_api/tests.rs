@@ -14,7 +14,8 @@ async fn fake_api(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> A
         .await
 }
 
-/// A server that answers every request with `answer(head)`, the head being the request line and headers.
+/// A server that answers every request with `answer(head)`, the head being the request line and
+/// headers.
 async fn fake_api_with_headers(
     respond: impl Fn(&str) -> String + Send + Sync + 'static,
 ) -> AdminApi {

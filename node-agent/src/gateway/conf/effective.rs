@@ -1,10 +1,11 @@
-//! Compares the settings that `kong prepare` would render with those that run. In the wrong environment, `prepare`
-//! would silently reset a node that takes its settings from the environment to Kong's defaults.
+//! Compares the settings that `kong prepare` would render with those that run. In the wrong
+//! environment, `prepare` would silently reset a node that takes its settings from the environment
+//! to Kong's defaults.
 //!
-//! The master's own environment cannot be read (nginx overwrites it), so it is inferred. A setting that kong.conf and
-//! Kong's defaults do not explain came from the environment, and every command gets it as `KONG_<KEY>`. A line that was
-//! edited but never loaded looks the same and is treated the same: the running setting stays, and the difference is
-//! reported.
+//! The master's own environment cannot be read (nginx overwrites it), so it is inferred. A setting
+//! that kong.conf and Kong's defaults do not explain came from the environment, and every command
+//! gets it as `KONG_<KEY>`. A line that was edited but never loaded looks the same and is treated
+//! the same: the running setting stays, and the difference is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -23,7 +24,8 @@ use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::{ProcessId, supervised};
 use crate::gateway::scratch::Scratch;
 
-/// Settings that `kong start` of older versions, such as 2.8 and 3.4, overwrites with its `--db-timeout`.
+/// Settings that `kong start` of older versions, such as 2.8 and 3.4, overwrites with its
+/// `--db-timeout`.
 const SET_BY_START: [&str; 3] = [
     "pg_timeout",
     "cassandra_timeout",
@@ -67,7 +69,8 @@ impl EnvironmentCache {
         self.inferred.lock().overridden.clone()
     }
 
-    /// Records whether the inferred settings come only from variables that are missing in `start_variables`.
+    /// Records whether the inferred settings come only from variables that are missing in
+    /// `start_variables`.
     pub fn record_visibility(&self, start_variables: &Variables) {
         let mut inferred = self.inferred.lock();
         let is_any_visible = inferred
@@ -81,7 +84,8 @@ impl EnvironmentCache {
                 .any(|key| !SET_BY_START.contains(&key.as_str()));
     }
 
-    /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of them.
+    /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of
+    /// them.
     pub fn is_hidden(&self) -> bool {
         self.inferred.lock().hidden
     }
@@ -94,8 +98,8 @@ impl EnvironmentCache {
     /// The environment in which rendering `text` gives the settings that run now.
     ///
     /// # Errors
-    /// `EFFECTIVE_CONFIG_DIFFERS` with the names of the settings (values may be secrets); `SECRETS_FROM_ENVIRONMENT`;
-    /// `CONF_REFUSED` with Kong's message when Kong rejects `text`.
+    /// `EFFECTIVE_CONFIG_DIFFERS` with the names of the settings (values may be secrets);
+    /// `SECRETS_FROM_ENVIRONMENT`; `CONF_REFUSED` with Kong's message when Kong rejects `text`.
     pub async fn infer(
         &self,
         renderer: &Renderer<'_>,
@@ -151,7 +155,8 @@ impl EnvironmentCache {
     }
 }
 
-/// A hash of the template and of all settings except the values that kctl changes, which do not affect the others.
+/// A hash of the template and of all settings except the values that kctl changes, which do not
+/// affect the others.
 fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &Cli) -> u64 {
     let mut hasher = DefaultHasher::new();
     for settings in [&conf.to_map(), &prepared.values] {
@@ -172,7 +177,8 @@ pub struct Renderer<'a> {
     pub prefix: &'a Path,
     /// Time limit for one command.
     pub timeout: Duration,
-    /// Keys of kctl's own lines for nginx. They may differ; [`super::overrides`] checks them instead.
+    /// Keys of kctl's own lines for nginx. They may differ; [`super::overrides`] checks them
+    /// instead.
     pub managed_keys: &'a BTreeSet<String>,
 }
 
@@ -211,7 +217,8 @@ impl Renderer<'_> {
         Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message))
     }
 
-    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the prepared ones, and nginx's files.
+    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the prepared
+    /// ones, and nginx's files.
     pub async fn render(
         &self,
         text: &[u8],
@@ -244,7 +251,8 @@ impl Renderer<'_> {
         let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
         differences.retain(|key| !ours.contains(key));
 
-        // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds are in both.
+        // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds
+        // are in both.
         let added_by_command =
             kong_env::extra_lua_path_entries(&scratch_prefix, rendered.lua_path());
         if kong_env::extra_lua_path_entries(prefix, prepared.lua_path())

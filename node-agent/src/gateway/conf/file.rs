@@ -1,4 +1,5 @@
-//! Reads a node's configuration file, with a clear error for every problem, and replaces it atomically.
+//! Reads a node's configuration file, with a clear error for every problem, and replaces it
+//! atomically.
 //!
 //! The agent may be root while Kong's user owns the directory. So all access goes through a
 //! [`Place`], which pins that directory and knows whether another user could have planted a link.
@@ -58,8 +59,8 @@ pub struct ConfFile {
 
 impl ConfFile {
     /// # Errors
-    /// `CONF_MISSING`, `CONF_NOT_A_FILE`, `CONF_UNREADABLE`, `CONF_TOO_LARGE`, `CONF_EMPTY`, `CONF_UNPARSABLE`,
-    /// `CONF_YAML_UNSAFE`.
+    /// `CONF_MISSING`, `CONF_NOT_A_FILE`, `CONF_UNREADABLE`, `CONF_TOO_LARGE`, `CONF_EMPTY`,
+    /// `CONF_UNPARSABLE`, `CONF_YAML_UNSAFE`.
     pub fn read(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let shown = path.display();
         let place = Place::resolve(path).map_err(|e| read_failure(path, &e))?;
@@ -111,7 +112,8 @@ impl ConfFile {
         self.origin.as_ref().map(|(place, _)| place)
     }
 
-    /// Checks that Kong may read the file, if another user can have put it in the place of kong.conf.
+    /// Checks that Kong may read the file, if another user can have put it in the place of
+    /// kong.conf.
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
@@ -136,7 +138,8 @@ impl ConfFile {
         })
     }
 
-    /// As [`Self::read`], for a path that a user typed. Rejects files that Kong reads no settings from.
+    /// As [`Self::read`], for a path that a user typed. Rejects files that Kong reads no settings
+    /// from.
     ///
     /// # Errors
     /// Also `CONF_UTF16` and `CONF_IS_NGINX`.
@@ -153,8 +156,8 @@ impl ConfFile {
             .and_then(|_| WrongFileKind::of(&self.text))
     }
 
-    /// As [`Self::read`], but starts a new file if there is none, because Kong may take all its settings from the
-    /// environment.
+    /// As [`Self::read`], but starts a new file if there is none, because Kong may take all its
+    /// settings from the environment.
     ///
     /// # Errors
     /// As [`Self::read`], except `CONF_MISSING`.
@@ -174,8 +177,8 @@ impl ConfFile {
         }
     }
 
-    /// The path in `backups` for a copy of the file as it was read; `None` if the newest backup is equal. Deletes the
-    /// oldest backups to make room.
+    /// The path in `backups` for a copy of the file as it was read; `None` if the newest backup is
+    /// equal. Deletes the oldest backups to make room.
     ///
     /// # Errors
     /// Those of `mkdir` and `readdir`.
@@ -205,7 +208,8 @@ impl ConfFile {
         Ok(Some(backups.join(format!("kong.conf.{stamp:015}"))))
     }
 
-    /// Copies the file as it was read to `backups`, then replaces it with `text` if it has not changed since.
+    /// Copies the file as it was read to `backups`, then replaces it with `text` if it has not
+    /// changed since.
     ///
     /// # Errors
     /// As [`Self::replace`].
@@ -223,8 +227,9 @@ impl ConfFile {
     /// Replaces the file with `text` if it has not changed since it was read.
     ///
     /// # Errors
-    /// `CONF_CHANGED` when another program wrote it meanwhile; `CONF_READ_ONLY`, `CONF_NOT_REPLACEABLE`, `CONF_OWNER`,
-    /// `DISK_FULL`, `CONF_NOT_WRITTEN`. The file is untouched after each.
+    /// `CONF_CHANGED` when another program wrote it meanwhile; `CONF_READ_ONLY`,
+    /// `CONF_NOT_REPLACEABLE`, `CONF_OWNER`, `DISK_FULL`, `CONF_NOT_WRITTEN`. The file is untouched
+    /// after each.
     pub fn replace(&self, text: &[u8]) -> Result<(), Failure> {
         if self.mode & 0o222 == 0 {
             let message = format!(
@@ -256,8 +261,9 @@ impl ConfFile {
             }
             return Place::to_change(&self.target).map_err(|e| self.write_failure(&e));
         };
-        // Kong's package gives root's links to Kong's user, so such a link must be followed to a real
-        // kong.conf. That is safe, because this user cannot make another file of root look like one.
+        // Kong's package gives root's links to Kong's user, so such a link must be followed to a
+        // real kong.conf. That is safe, because this user cannot make another file of root look
+        // like one.
         if !self.is_clearly_kongs() {
             place
                 .check_writable()
@@ -346,7 +352,8 @@ pub(crate) fn temporary_beside(target: &Place) -> Place {
     target.sibling(format!(".{}.kctl-new", target.name().display()))
 }
 
-/// Deletes the temporary file that an agent left behind if it was killed during [`ConfFile::replace`].
+/// Deletes the temporary file that an agent left behind if it was killed during
+/// [`ConfFile::replace`].
 pub fn remove_leftover(path: &Path) {
     if let Ok(target) = Place::resolve(path) {
         // Usually there is none.

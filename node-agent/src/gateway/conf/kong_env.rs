@@ -1,8 +1,10 @@
-//! Reads `.kong_env`: the settings that Kong last rendered for a prefix from file, environment and command line.
+//! Reads `.kong_env`: the settings that Kong last rendered for a prefix from file, environment and
+//! command line.
 //!
-//! The file has kong.conf's format, in random order and without empty values. It describes what the *next* HUP loads.
-//! Kong deletes and re-creates it with every `prepare` and `reload`. Kong 0.9 calls it `kong.conf`. Older versions have
-//! none: there, the next reload loads the node's own file.
+//! The file has kong.conf's format, in random order and without empty values. It describes what the
+//! *next* HUP loads. Kong deletes and re-creates it with every `prepare` and `reload`. Kong 0.9
+//! calls it `kong.conf`. Older versions have none: there, the next reload loads the node's own
+//! file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,7 +29,8 @@ use crate::gateway::process::{self, supervised};
 use crate::guarded;
 use crate::rights::Rights;
 
-/// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
+/// A list to which Kong adds the certificate of its cluster at every load, even if the list already
+/// has it.
 const TRUSTED_CERTIFICATES: &str = "lua_ssl_trusted_certificate";
 
 /// Kong's default for `db_update_frequency` and `worker_state_update_frequency`, in seconds.
@@ -57,8 +60,8 @@ impl KongEnv {
     }
 
     /// # Errors
-    /// `NOT_PREPARED` when no Kong was ever started with this prefix, or a `prepare` was killed in the middle;
-    /// `PREFIX_UNREADABLE`.
+    /// `NOT_PREPARED` when no Kong was ever started with this prefix, or a `prepare` was killed in
+    /// the middle; `PREFIX_UNREADABLE`.
     pub fn read(prefix: &Path, dialect: &Dialect) -> Result<Self, Failure> {
         Self::from_file(&Self::path(prefix, dialect), dialect)
     }
@@ -80,7 +83,8 @@ impl KongEnv {
             ),
         };
         let metadata = fs::metadata(path).map_err(read_failure)?;
-        // Kong writes no comments after these values, whatever its rules for comments in kong.conf are.
+        // Kong writes no comments after these values, whatever its rules for comments in kong.conf
+        // are.
         let grammar = match dialect.grammar {
             Grammar::Conf(style) => Grammar::Conf(Style {
                 comments: Comments::Unescaped,
@@ -103,7 +107,8 @@ impl KongEnv {
         })
     }
 
-    /// The settings in the node's own file for a Kong before 0.9, under the names of later versions.
+    /// The settings in the node's own file for a Kong before 0.9, under the names of later
+    /// versions.
     ///
     /// # Errors
     /// `PREFIX_DIFFERS` when the file names another directory.
@@ -179,7 +184,8 @@ impl KongEnv {
             .map_or(KongRole::Traditional, KongRole::parse)
     }
 
-    /// Where a server answers. A data plane has no Admin API and a control plane no proxy, whatever the settings say.
+    /// Where a server answers. A data plane has no Admin API and a control plane no proxy, whatever
+    /// the settings say.
     pub fn listener(&self, server: Server) -> Listener {
         match (server, self.role()) {
             (Server::Admin, KongRole::DataPlane) | (Server::Proxy, KongRole::ControlPlane) => {
@@ -212,8 +218,8 @@ impl KongEnv {
         hex::encode(Sha256::digest(parts.join("\n")))
     }
 
-    /// A hash that is equal for all Kongs of a hybrid cluster: of the certificate that they share, or of the one that
-    /// signs theirs.
+    /// A hash that is equal for all Kongs of a hybrid cluster: of the certificate that they share,
+    /// or of the one that signs theirs.
     pub fn cluster_hash(&self) -> String {
         if self.role() == KongRole::Traditional {
             return String::new();
@@ -233,8 +239,8 @@ impl KongEnv {
         hex::encode(Sha256::digest(text.trim_ascii()))
     }
 
-    /// Milliseconds for which a reloaded Kong may still see a deleted entity. It reads the database again, so only a
-    /// read replica that lags behind can show one.
+    /// Milliseconds for which a reloaded Kong may still see a deleted entity. It reads the database
+    /// again, so only a read replica that lags behind can show one.
     pub fn propagation_ms(&self) -> u64 {
         if self.get("pg_ro_host").is_none() {
             return 0;
@@ -242,7 +248,8 @@ impl KongEnv {
         self.config_delay_ms() + 1000
     }
 
-    /// Milliseconds for which workers may still use an entity that has changed in the database. They poll it, and then rebuild.
+    /// Milliseconds for which workers may still use an entity that has changed in the database.
+    /// They poll it, and then rebuild.
     pub fn config_delay_ms(&self) -> u64 {
         if self.home() != ConfigHome::Database {
             return 0;
@@ -277,7 +284,8 @@ impl KongEnv {
             .saturating_add(MARGIN_MS)
     }
 
-    /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in a file.
+    /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in
+    /// a file.
     pub fn plane_id(&self, prefix: &Path) -> String {
         if self.role() != KongRole::DataPlane {
             return String::new();
@@ -289,8 +297,8 @@ impl KongEnv {
         id.trim().to_owned()
     }
 
-    /// How long a change may take from the database of a control plane to its data planes. Other control planes poll
-    /// the database, and each waits as long again after a push.
+    /// How long a change may take from the database of a control plane to its data planes. Other
+    /// control planes poll the database, and each waits as long again after a push.
     pub fn push_time(&self) -> Duration {
         let seconds = 2.0 * self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
             + self.seconds("db_update_propagation", 0.0);
@@ -325,7 +333,8 @@ impl KongEnv {
         paths
     }
 
-    /// Keys whose value differs in `other`, which was rendered into `others_prefix`, except those that kctl may change.
+    /// Keys whose value differs in `other`, which was rendered into `others_prefix`, except those
+    /// that kctl may change.
     pub fn differences(
         &self,
         prefix: &Path,
@@ -362,14 +371,16 @@ impl KongEnv {
             .map(|(key, _)| key.as_str())
     }
 
-    /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the file's hash.
+    /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the
+    /// file's hash.
     pub fn has_vault_references(&self) -> bool {
         self.values
             .values()
             .any(|value| value.contains("{vault://"))
     }
 
-    /// Whether the files that the settings name, such as certificates, are as Kong found them when it prepared `prefix`.
+    /// Whether the files that the settings name, such as certificates, are as Kong found them when
+    /// it prepared `prefix`.
     pub fn has_same_files(&self, prefix: &Path) -> bool {
         let prefix = self.get("prefix").map_or(prefix, Path::new);
         self.values
@@ -385,8 +396,8 @@ impl KongEnv {
             })
     }
 
-    /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`. A key that is
-    /// missing here was set to an empty value.
+    /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`.
+    /// A key that is missing here was set to an empty value.
     pub fn as_environment(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
         keys.iter()
             .map(|key| (variable(key), self.user_value(key)))
@@ -415,7 +426,8 @@ fn may_name_input_file(key: &str) -> bool {
         .any(|part| key.contains(part))
 }
 
-/// When the content, owner or mode of a file last changed. Unlike the time of modification, no tool can set it back.
+/// When the content, owner or mode of a file last changed. Unlike the time of modification, no tool
+/// can set it back.
 pub(crate) fn changed_at(file: &fs::Metadata) -> SystemTime {
     SystemTime::UNIX_EPOCH
         + Duration::new(
@@ -447,8 +459,8 @@ pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
     Some(line.trim().trim_matches('\'').to_owned())
 }
 
-/// Entries that `LUA_PATH` of the command that rendered `prefix` added to `lua_path`, the path of its settings. Kong's
-/// own executable may be a script that sets it.
+/// Entries that `LUA_PATH` of the command that rendered `prefix` added to `lua_path`, the path of
+/// its settings. Kong's own executable may be a script that sets it.
 pub fn extra_lua_path_entries(prefix: &Path, lua_path: &str) -> Vec<String> {
     let rendered = rendered_lua_path(prefix).unwrap_or_default();
     let tail = rendered.strip_prefix(lua_path).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Reads nginx's configuration syntax, as far as kctl needs it to compare two files and to edit single directives.
+//! Reads nginx's configuration syntax, as far as kctl needs it to compare two files and to edit
+//! single directives.
 #![deny(clippy::disallowed_methods)]
 
 use std::ops::Range;
@@ -117,7 +118,8 @@ fn bare_word_length(text: &str) -> usize {
         .map_or(text.len(), |at| at + 1)
 }
 
-/// Length of the `{ … }` that `text` begins with. Braces in Lua's strings and comments do not count.
+/// Length of the `{ … }` that `text` begins with. Braces in Lua's strings and comments do not
+/// count.
 fn lua_block_length(text: &str) -> usize {
     let mut at = 0;
     let mut depth = 0;

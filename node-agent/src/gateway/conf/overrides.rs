@@ -16,11 +16,13 @@ use super::file::ConfFile;
 use super::kong_env::KongEnv;
 use crate::gateway::WantedPlugins;
 
-/// Returns an error when `plugins` or `lua_package_path` of the running Kong do not come from kong.conf. An edit would
-/// then have no effect, or a wrong one. `managed_names` are the names that may differ.
+/// Returns an error when `plugins` or `lua_package_path` of the running Kong do not come from
+/// kong.conf. An edit would then have no effect, or a wrong one. `managed_names` are the names that
+/// may differ.
 ///
 /// # Errors
-/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
+/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
+/// configuration.
 pub fn check_directives(
     conf: &ConfFile,
     prepared: &KongEnv,
@@ -75,10 +77,12 @@ pub fn check_directives(
     Ok(())
 }
 
-/// Returns an error when kctl is about to edit `pluginserver_names`, but the running Kong has that list from elsewhere.
+/// Returns an error when kctl is about to edit `pluginserver_names`, but the running Kong has that
+/// list from elsewhere.
 ///
 /// # Errors
-/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
+/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
+/// configuration.
 pub fn check_servers(
     file: &ConfFile,
     prepared: &KongEnv,
@@ -123,14 +127,16 @@ fn find_extra_server(conf: &KongConf, other: &KongConf) -> Option<String> {
         .find(|server| !servers::is_own(server) && !accounted_for.contains(server))
 }
 
-/// Returns an error when the running Kong has other nginx directives under a key that kctl adds to, and they come
-/// neither from kong.conf nor from kctl. They come from Kong's start environment. A line of kctl in the file would have
-/// no effect there, or would remove them here.
+/// Returns an error when the running Kong has other nginx directives under a key that kctl adds to,
+/// and they come neither from kong.conf nor from kctl. They come from Kong's start environment. A
+/// line of kctl in the file would have no effect there, or would remove them here.
 ///
-/// Checks only directives that may be repeated. For others, the running value may be Kong's own default.
+/// Checks only directives that may be repeated. For others, the running value may be Kong's own
+/// default.
 ///
 /// # Errors
-/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
+/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
+/// configuration.
 pub fn check_nginx(
     conf: &ConfFile,
     prepared: &KongEnv,

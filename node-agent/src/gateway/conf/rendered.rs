@@ -1,5 +1,6 @@
-//! Compares the nginx configuration that Kong runs with the one that kctl's commands would render. Kong keeps no record
-//! of a custom template, and every `prepare` and `reload` overwrites these files.
+//! Compares the nginx configuration that Kong runs with the one that kctl's commands would render.
+//! Kong keeps no record of a custom template, and every `prepare` and `reload` overwrites these
+//! files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -71,8 +72,8 @@ impl NginxFiles {
         self
     }
 
-    /// Checks that the files in `prefix` have the same directives. `template` is the one that was rendered, and
-    /// `template_advice` says how to name another.
+    /// Checks that the files in `prefix` have the same directives. `template` is the one that was
+    /// rendered, and `template_advice` says how to name another.
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
@@ -109,8 +110,8 @@ impl NginxFiles {
         Ok(())
     }
 
-    /// Describes the directives that a reload would lose and add. Their order does not count, because
-    /// some versions of Kong inject directives in random order.
+    /// Describes the directives that a reload would lose and add. Their order does not count,
+    /// because some versions of Kong inject directives in random order.
     fn describe_difference(&self, running: &str, rendered: &str) -> Option<String> {
         let mut lost = Vec::new();
         let mut added = self.directives_to_compare(rendered);

@@ -1,8 +1,9 @@
-//! Remembers where the paths of kong.conf and of the declarative file lead, to notice a redirected link.
+//! Remembers where the paths of kong.conf and of the declarative file lead, to notice a redirected
+//! link.
 //!
-//! Root may link kong.conf to a file of its own, and Kong's package then makes Kong's user the owner of
-//! that link. So the owner does not show who made a link. The agent trusts the first target that it
-//! sees, and accepts another one only if [`Place::check_writable`] does.
+//! Root may link kong.conf to a file of its own, and Kong's package then makes Kong's user the
+//! owner of that link. So the owner does not show who made a link. The agent trusts the first
+//! target that it sees, and accepts another one only if [`Place::check_writable`] does.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,9 @@
-//! Reads the plugin entities in a data plane's cache of its configuration. A data plane has no API that tells them.
+//! Reads the plugin entities in a data plane's cache of its configuration. A data plane has no API
+//! that tells them.
 //!
-//! Kong 3 keeps the cache in LMDB, with values in LuaJIT's serialization. Neither is a promised interface, and Kong Enterprise
-//! can encrypt the file. So an entity that is found here is certain, but finding none proves nothing.
+//! Kong 3 keeps the cache in LMDB, with values in LuaJIT's serialization. Neither is a promised
+//! interface, and Kong Enterprise can encrypt the file. So an entity that is found here is certain,
+//! but finding none proves nothing.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod lmdb;
@@ -87,7 +89,8 @@ fn read_rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
     })
 }
 
-/// Decodes an entity, and returns it with its id; `None` for the indexes that Kong keeps under similar keys.
+/// Decodes an entity, and returns it with its id; `None` for the indexes that Kong keeps under
+/// similar keys.
 fn decode_row(value: &[u8]) -> Option<(String, Value)> {
     let Value::Object(mut row) = lua_value::decode(value)? else {
         return None;

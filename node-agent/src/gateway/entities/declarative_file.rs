@@ -1,7 +1,7 @@
 //! Replaces the user's declarative file. Links to it, its owner and its mode stay as they are.
 //!
-//! The new text is first *staged* beside the file, and later *committed* by a rename. In between, the
-//! caller can let Kong load it.
+//! The new text is first *staged* beside the file, and later *committed* by a rename. In between,
+//! the caller can let Kong load it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs::Metadata;

@@ -1,4 +1,5 @@
-//! Reads the declarative configuration of a node without a database: its plugins and what they are attached to.
+//! Reads the declarative configuration of a node without a database: its plugins and what they are
+//! attached to.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;

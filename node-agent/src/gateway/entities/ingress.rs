@@ -1,4 +1,5 @@
-//! Recognizes the entities of the Kong Ingress Controller by their tags, and names their Kubernetes objects.
+//! Recognizes the entities of the Kong Ingress Controller by their tags, and names their Kubernetes
+//! objects.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -18,7 +19,8 @@ pub fn is_from_controller(row: &Value) -> bool {
     tags(row).any(|tag| tag == MANAGED_TAG || tag.starts_with("k8s-name:"))
 }
 
-/// The command that deletes the object behind a plugin entity; `None` if its tags do not name exactly one.
+/// The command that deletes the object behind a plugin entity; `None` if its tags do not name
+/// exactly one.
 pub fn delete_command(row: &Value) -> Option<String> {
     let name = |key| tag_value(row, key).filter(|name| is_valid_name(name));
     match tag_value(row, "k8s-kind:")? {
@@ -43,7 +45,8 @@ fn tags(row: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-/// The value of the tag `key`, if it has exactly one. An annotation can add any tag, so a second value may name another team's object.
+/// The value of the tag `key`, if it has exactly one. An annotation can add any tag, so a second
+/// value may name another team's object.
 fn tag_value<'a>(row: &'a Value, key: &str) -> Option<&'a str> {
     let values: BTreeSet<&str> = tags(row).filter_map(|tag| tag.strip_prefix(key)).collect();
     if values.len() > 1 {
@@ -86,7 +89,8 @@ impl Objects {
         }
     }
 
-    /// What to delete, with the commands last so that they can be copied; `None` if the controller made no entity.
+    /// What to delete, with the commands last so that they can be copied; `None` if the controller
+    /// made no entity.
     pub fn advice(&self) -> Option<String> {
         if self.commands.is_empty() {
             let search = "kctl continues after you delete its Kubernetes objects; find them: \

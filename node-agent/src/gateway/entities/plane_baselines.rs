@@ -1,8 +1,10 @@
-//! Decides whether the data planes of a hybrid cluster run the plugin entities of their control plane.
+//! Decides whether the data planes of a hybrid cluster run the plugin entities of their control
+//! plane.
 //!
-//! A data plane reports a hash of its configuration, but the control plane does not say which hash is right. So before a
-//! write, the agent records a *baseline* on disk: which entities each reported hash stands for. A data plane that still
-//! reports that hash after the entities have changed is *late*.
+//! A data plane reports a hash of its configuration, but the control plane does not say which hash
+//! is right. So before a write, the agent records a *baseline* on disk: which entities each
+//! reported hash stands for. A data plane that still reports that hash after the entities have
+//! changed is *late*.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ pub struct PlaneBaselines(BTreeMap<String, Baseline>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Baseline {
     config_hash: String,
-    /// Digest of the entities; `None` if the data plane did not get them because it is incompatible.
+    /// Digest of the entities; `None` if the data plane did not get them because it is
+    /// incompatible.
     entities: Option<String>,
 }
 
@@ -35,7 +38,8 @@ impl PlaneBaselines {
             .is_some_and(|baseline| baseline.entities.is_some() || plane.incompatible.is_some())
     }
 
-    /// The baselines to record before a write. `entities` is the digest of the control plane's entities.
+    /// The baselines to record before a write. `entities` is the digest of the control plane's
+    /// entities.
     pub fn before_write(&self, planes: &[DataPlane], entities: String) -> Self {
         let baseline = |plane: &DataPlane| match self.baseline(plane) {
             Some(known) if self.is_up_to_date(plane) => known.clone(),
@@ -52,7 +56,8 @@ impl PlaneBaselines {
         )
     }
 
-    /// The data planes that do not run `entities`. Those that are not connected can still serve requests.
+    /// The data planes that do not run `entities`. Those that are not connected can still serve
+    /// requests.
     pub fn late(&self, mut planes: Vec<DataPlane>, entities: String) -> Vec<LatePlane> {
         planes.retain(|plane| {
             match self
@@ -73,7 +78,8 @@ impl PlaneBaselines {
     }
 }
 
-/// Whether the data plane gets the control plane's updates. A hash of zeros means that it has no configuration.
+/// Whether the data plane gets the control plane's updates. A hash of zeros means that it has no
+/// configuration.
 fn receives_updates(plane: &DataPlane) -> bool {
     plane.is_connected()
         && plane.incompatible.is_none()

@@ -1,5 +1,5 @@
-//! Remembers the schemas of releases. Only a Kong that has loaded a release can tell its schema, but the agent needs it before
-//! the reload, and after the release has gone.
+//! Remembers the schemas of releases. Only a Kong that has loaded a release can tell its schema,
+//! but the agent needs it before the reload, and after the release has gone.
 //!
 //! The files are safe to lose: a scratch Kong tells the schema again.
 

@@ -1,5 +1,5 @@
-//! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded output. Leaves no
-//! processes behind.
+//! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded
+//! output. Leaves no processes behind.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ use crate::process_group::ProcessGroup;
 /// Bytes that are kept of each output stream; the rest is read and dropped.
 const MAX_OUTPUT: u64 = 256 << 10;
 
-/// How long a finished command's streams may stay open. A daemon that inherited them must not block the agent.
+/// How long a finished command's streams may stay open. A daemon that inherited them must not block
+/// the agent.
 const STREAM_GRACE: Duration = Duration::from_secs(1);
 
 /// Commands that write nginx.conf.
@@ -48,7 +49,8 @@ pub struct Cli {
     pub open_files: Option<u64>,
     /// Every command that writes nginx.conf gets it.
     pub template: Option<Template>,
-    /// Variables that every command gets: Kong's own, without its settings unless `run` has started it.
+    /// Variables that every command gets: Kong's own, without its settings unless `run` has started
+    /// it.
     pub variables: Environment,
     /// Prefix of the node's Kong, whose workers show the user of those in a scratch Kong.
     pub node_prefix: Option<PathBuf>,
@@ -130,11 +132,12 @@ impl Cli {
         ))
     }
 
-    /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under `run`, it also gets
-    /// Kong's working directory.
+    /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under
+    /// `run`, it also gets Kong's working directory.
     ///
     /// # Errors
-    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`. An exit code other than 0 is no error here.
+    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`. An exit code other than 0 is no error
+    /// here.
     pub async fn run(
         &self,
         args: &[&str],
@@ -145,8 +148,8 @@ impl Cli {
             .await
     }
 
-    /// As [`Self::run`], but in `directory`, or in `/` if the user may not enter it. A Kong that the command starts
-    /// keeps that working directory.
+    /// As [`Self::run`], but in `directory`, or in `/` if the user may not enter it. A Kong that
+    /// the command starts keeps that working directory.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -188,7 +191,8 @@ impl Cli {
         }
     }
 
-    /// Whether the nginx of `tree` accepts the files in `prefix`. This is the test with which `kong prepare` ends.
+    /// Whether the nginx of `tree` accepts the files in `prefix`. This is the test with which
+    /// `kong prepare` ends.
     pub async fn nginx_accepts(&self, tree: &ProcessTree, prefix: &Path, limit: Duration) -> bool {
         let test = async {
             let mut command = self
@@ -228,7 +232,8 @@ impl Cli {
         Ok(command)
     }
 
-    /// Sets the agent's own soft limit, which commands inherit. Raising it up to the hard limit is harmless.
+    /// Sets the agent's own soft limit, which commands inherit. Raising it up to the hard limit is
+    /// harmless.
     fn raise_open_files(&self) -> Result<(), Failure> {
         let Some(wanted) = self.open_files else {
             return Ok(());
@@ -263,7 +268,8 @@ impl Cli {
     }
 }
 
-/// Changes the umask of this process, which commands inherit. With 027, workers of another user could not read a new prefix.
+/// Changes the umask of this process, which commands inherit. With 027, workers of another user
+/// could not read a new prefix.
 fn loosen_umask() {
     let usual = Mode::from_raw_mode(0o022);
     // `umask` returns the former mask, and there is no other call that reads it.

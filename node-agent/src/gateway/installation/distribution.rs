@@ -1,7 +1,8 @@
 //! Asks Kong what `bundled` stands for, and where it finds its modules.
 //!
-//! Neither follows from the version: Kong Enterprise and private builds have more. The Admin API may be off, and Kong's own files
-//! may be bytecode. So `kong config parse` loads a plugin that prints both and ends the command.
+//! Neither follows from the version: Kong Enterprise and private builds have more. The Admin API
+//! may be off, and Kong's own files may be bytecode. So `kong config parse` loads a plugin that
+//! prints both and ends the command.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,7 +36,8 @@ pub struct Distribution {
 }
 
 impl Distribution {
-    /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the node.
+    /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the
+    /// node.
     pub async fn ask(
         cli: &Cli,
         prefix: &Path,

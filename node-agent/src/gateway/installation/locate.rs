@@ -17,7 +17,8 @@ pub const DEFAULT_PREFIX: &str = "/usr/local/kong";
 /// Prefix of the running Kong; Kong's default prefix while none runs.
 ///
 /// # Errors
-/// `KONG_NOT_LOCATED` when several Kongs run, or when none runs and the default prefix does not exist.
+/// `KONG_NOT_LOCATED` when several Kongs run, or when none runs and the default prefix does not
+/// exist.
 pub fn prefix() -> Result<PathBuf, Fault> {
     let why = match &Vec::from_iter(process::prefixes())[..] {
         [only] => return Ok(only.clone()),
@@ -34,8 +35,8 @@ pub fn prefix() -> Result<PathBuf, Fault> {
     Err(not_located(why, "prefix"))
 }
 
-/// The configuration file that Kong finds by itself. A Kong that takes all its settings from the environment has none;
-/// the agent then creates one at the first default path.
+/// The configuration file that Kong finds by itself. A Kong that takes all its settings from the
+/// environment has none; the agent then creates one at the first default path.
 pub fn conf() -> PathBuf {
     let [first, second] = default_conf_paths();
     if !first.exists() && second.exists() {
@@ -45,7 +46,8 @@ pub fn conf() -> PathBuf {
     }
 }
 
-/// Where Kong itself looks for its configuration, in its order. Tests put another directory in place of the machine's.
+/// Where Kong itself looks for its configuration, in its order. Tests put another directory in
+/// place of the machine's.
 pub fn default_conf_paths() -> [PathBuf; 2] {
     let etc = PathBuf::from(env::var_os("KCTL_TEST_ETC").unwrap_or_else(|| "/etc".into()));
     [etc.join("kong/kong.conf"), etc.join("kong.conf")]

@@ -1,7 +1,7 @@
 //! Runs `kong migrations` for the plugins of a plan, and for nothing else.
 //!
-//! Kong's command takes no names: it migrates its core and every listed plugin. So it gets a list of only the planned
-//! plugins, and does not run while Kong has migrations of its own left.
+//! Kong's command takes no names: it migrates its core and every listed plugin. So it gets a list
+//! of only the planned plugins, and does not run while Kong has migrations of its own left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -61,7 +61,8 @@ fn parse_section(text: &str, heading: &str) -> Names {
         .collect()
 }
 
-/// Formats the selected subsystems like `core (024_380_to_390), acl (005_next)`; `None` without any.
+/// Formats the selected subsystems like `core (024_380_to_390), acl (005_next)`; `None` without
+/// any.
 fn describe(names: &Names, is_selected: impl Fn(&String) -> bool) -> Option<String> {
     let rows = names.iter().filter(|(subsystem, _)| is_selected(subsystem));
     let rows: Vec<String> = rows
@@ -94,8 +95,9 @@ pub struct Migrations<'a> {
 }
 
 impl Migrations<'_> {
-    /// Runs the new migrations of the planned plugins. Kong lets only one node do this at a time; the others wait for it.
-    /// Calls `record_unfinished` first if [`Self::finish`] may have work afterwards.
+    /// Runs the new migrations of the planned plugins. Kong lets only one node do this at a time;
+    /// the others wait for it. Calls `record_unfinished` first if [`Self::finish`] may have work
+    /// afterwards.
     ///
     /// # Errors
     /// `MIGRATIONS_NOT_OURS`, `MIGRATIONS_UNFINISHED`, `MIGRATIONS_FAILED`, `DATABASE_UNREACHABLE`.
@@ -140,7 +142,8 @@ impl Migrations<'_> {
         }
     }
 
-    /// Runs the second part of the planned plugins' migrations. Returns `false` while another node holds Kong's lock.
+    /// Runs the second part of the planned plugins' migrations. Returns `false` while another node
+    /// holds Kong's lock.
     ///
     /// # Errors
     /// As [`Self::up`].
@@ -187,7 +190,8 @@ impl Migrations<'_> {
         environment
     }
 
-    /// Uses a scratch prefix. In the real one, Kong would read the rendered settings instead of the file.
+    /// Uses a scratch prefix. In the real one, Kong would read the rendered settings instead of the
+    /// file.
     async fn run(&self, verb: &str, environment: &Environment) -> Result<CommandOutput, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli)?;
         scratch

@@ -1,5 +1,5 @@
-//! Finds the files that Lua loads for a plugin. Checks that they are the expected release and that Kong's workers can
-//! read them.
+//! Finds the files that Lua loads for a plugin. Checks that they are the expected release and that
+//! Kong's workers can read them.
 //!
 //! A release's *extras* are the modules that come with it, but are outside the plugin's directory.
 
@@ -21,7 +21,8 @@ use crate::guarded;
 /// Both must exist, in the same directory.
 const REQUIRED_MODULES: [&str; 2] = ["handler", "schema"];
 
-/// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.
+/// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by
+/// default.
 pub const BUILTIN_LUA_PATH: &str =
     "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
 
@@ -43,8 +44,9 @@ const ENTER: u32 = 0o1;
 /// Effective user and all groups of Kong's workers.
 pub type WorkerUser = (u32, Vec<u32>);
 
-/// The first file on `lua_path` for `module`, as Lua searches: entries in order, `?` replaced by the name with its dots
-/// turned into slashes. Relative entries start in `directory`, the working directory of Kong's master.
+/// The first file on `lua_path` for `module`, as Lua searches: entries in order, `?` replaced by
+/// the name with its dots turned into slashes. Relative entries start in `directory`, the working
+/// directory of Kong's master.
 pub fn resolve(lua_path: &str, directory: &Path, module: &str) -> Option<PathBuf> {
     let name = module.replace('.', "/");
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
@@ -65,8 +67,8 @@ pub fn absolute(lua_path: &str, directory: &Path) -> String {
     entries.collect::<Vec<_>>().join(";")
 }
 
-/// Environment for a test run of the text `conf` in another directory. Makes relative Lua paths absolute, so that the
-/// test finds the same files as the node's own Kong does from `directory`.
+/// Environment for a test run of the text `conf` in another directory. Makes relative Lua paths
+/// absolute, so that the test finds the same files as the node's own Kong does from `directory`.
 pub fn with_absolute_lua_path(
     environment: &Environment,
     conf: &[u8],
@@ -94,7 +96,8 @@ pub fn with_absolute_lua_path(
     environment
 }
 
-/// Proves that Lua finds `plugin` in `link_dir`, that its files are `release`, and that `worker` can read them all.
+/// Proves that Lua finds `plugin` in `link_dir`, that its files are `release`, and that `worker`
+/// can read them all.
 ///
 /// # Errors
 /// One of [`FAILURES`].
@@ -140,7 +143,8 @@ pub fn check_plugin_files(
         .try_for_each(|extra| check_readable(&root.join(extra), worker))
 }
 
-/// The directory from which Lua loads both the handler and the schema. It must be in `link_dir`, if given.
+/// The directory from which Lua loads both the handler and the schema. It must be in `link_dir`, if
+/// given.
 fn find_plugin_directory(
     lua_path: &str,
     working_dir: &Path,
@@ -194,8 +198,8 @@ fn check_extra_is_found(
     Err(Failure::new(Code::FILES_SHADOWED, message))
 }
 
-/// When the files that Lua finds for a plugin, or a link on the way to them, last changed (ctime). Unlike a file's
-/// mtime, only the system sets it.
+/// When the files that Lua finds for a plugin, or a link on the way to them, last changed (ctime).
+/// Unlike a file's mtime, only the system sets it.
 pub fn plugin_changed_at(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<SystemTime> {
     let handler = resolve(lua_path, prefix, &format!("kong.plugins.{plugin}.handler"))?;
     let directory = handler.parent()?;
@@ -223,7 +227,8 @@ fn newest_ctime(path: &Path) -> i64 {
         .fold(metadata.ctime(), i64::max)
 }
 
-/// Path in a link directory of the list of modules that come with a plugin but are outside its directory.
+/// Path in a link directory of the list of modules that come with a plugin but are outside its
+/// directory.
 pub(crate) fn extras_list_path(plugin: &PluginName) -> String {
     format!(".kctl/{plugin}.json")
 }
@@ -234,7 +239,8 @@ pub(crate) fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Checks that `worker` can enter every directory on the way, links followed, and read the file itself.
+/// Checks that `worker` can enter every directory on the way, links followed, and read the file
+/// itself.
 fn check_readable(path: &Path, worker: &WorkerUser) -> Result<(), Failure> {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     for route in [path, &real] {

@@ -32,7 +32,8 @@ pub struct Manifest {
 impl Manifest {
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut manifest = Self::default();
-        // `path` has the keys that lead to each string of the Lua table; "" stands for an item of a list.
+        // `path` has the keys that lead to each string of the Lua table; "" stands for an item of a
+        // list.
         let result = visit_strings(text, |path, value| match *path {
             ["repository", name, version, "", "arch"] => {
                 manifest
@@ -63,7 +64,8 @@ impl Manifest {
         result.is_ok().then_some(manifest)
     }
 
-    /// The installed rock that meets a dependency of Kong; `None` for what LuaJIT or OpenResty provide.
+    /// The installed rock that meets a dependency of Kong; `None` for what LuaJIT or OpenResty
+    /// provide.
     fn resolve_dependency(&self, name: &str) -> Option<Rock> {
         let versions = self.versions.get(name)?;
         let version = self
@@ -73,7 +75,8 @@ impl Manifest {
         Some((name.to_owned(), version.or(versions.first())?.clone()))
     }
 
-    /// The rocks of Kong and of its bundled plugins, with their transitive dependencies; `None` if this tree lacks that Kong.
+    /// The rocks of Kong and of its bundled plugins, with their transitive dependencies; `None` if
+    /// this tree lacks that Kong.
     pub fn shipped(&self, dialect: &Dialect) -> Option<KongRocks> {
         let find_kong_rock = |version| {
             self.versions

@@ -73,7 +73,8 @@ impl Changes for Kong {
                 .migrate_up(&[plugin], &edited, &cli, &start.environment)
                 .await
             {
-                // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
+                // The owner has to migrate before Kong starts, and Kong's command may need this
+                // release for that.
                 Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
                 Err(failure) => return Err(failure),
                 Ok(()) => start.other_plugins_failure,

@@ -71,7 +71,8 @@ impl Entities for Kong {
         self.detect_version().await?;
         let api = self.entities_api()?;
         match api.put(entity).await {
-            // An undo may restore another release than the one that a removal saved the entity with.
+            // An undo may restore another release than the one that a removal saved the entity
+            // with.
             Err(refusal) if refusal.code == Code::ENTITY_REFUSED => {
                 let fitted = fit_to_loaded(&api, entity).await.ok_or(refusal)?;
                 api.put(&fitted).await
@@ -112,7 +113,8 @@ impl Entities for Kong {
     }
 }
 
-/// The entity without the values whose fields the loaded release lacks; `None` if it has no such value.
+/// The entity without the values whose fields the loaded release lacks; `None` if it has no such
+/// value.
 async fn fit_to_loaded(api: &AdminApi, entity: &Entity) -> Option<Entity> {
     let mut body: Value = serde_json::from_str(&entity.body).ok()?;
     let schema = api.schema("", body["name"].as_str()?).await.ok()??;

@@ -89,7 +89,8 @@ impl Traffic for Kong {
 }
 
 impl Kong {
-    /// As [`Self::read_prepared`], for what runs many times a second: parses the file only after it changed.
+    /// As [`Self::read_prepared`], for what runs many times a second: parses the file only after it
+    /// changed.
     pub(super) fn prepared_for_samples(&self) -> Option<Arc<KongEnv>> {
         let dialect = self.dialect();
         let file = dialect

@@ -1,9 +1,10 @@
-//! Reads the status of responses from nginx's access log, in whatever format the node's owner has chosen.
+//! Reads the status of responses from nginx's access log, in whatever format the node's owner has
+//! chosen.
 //!
-//! A `log_format` is split into *fields*: a variable, and the literal *separator* after it. A client
-//! can put those separators into its headers. So a backtracking search tries every way to split a
-//! line, and the line has a status only if all ways agree. nginx escapes quotation marks and tabs in
-//! values, so usual formats allow only one way.
+//! A `log_format` is split into *fields*: a variable, and the literal *separator* after it. A
+//! client can put those separators into its headers. So a backtracking search tries every way to
+//! split a line, and the line has a status only if all ways agree. nginx escapes quotation marks
+//! and tabs in values, so usual formats allow only one way.
 #![deny(clippy::disallowed_methods)]
 
 use std::borrow::Cow;
@@ -182,7 +183,8 @@ impl Field {
     }
 }
 
-/// Whether `value` has spaces only where nginx joins the values of several upstreams: `, ` and ` : `.
+/// Whether `value` has spaces only where nginx joins the values of several upstreams: `, ` and
+/// ` : `.
 fn is_word_list(value: &[u8]) -> bool {
     !value.ends_with(b",")
         && memchr::memchr_iter(b' ', value).all(|at| {
@@ -223,8 +225,8 @@ impl Format {
             }
         }
 
-        // Nothing behind a quotation mark or a tab can move the variables before it. So matching stops
-        // at the first such anchor after the last field that is extracted.
+        // Nothing behind a quotation mark or a tab can move the variables before it. So matching
+        // stops at the first such anchor after the last field that is extracted.
         let last_extracted = fields
             .iter()
             .rposition(|(field, _)| field.is_extracted())
@@ -281,7 +283,8 @@ impl Format {
     }
 }
 
-/// Overwrites JSON's `\"` and `\\`, so that all quotation marks that remain are those of the format.
+/// Overwrites JSON's `\"` and `\\`, so that all quotation marks that remain are those of the
+/// format.
 fn mask_escapes(line: &[u8]) -> Cow<'_, [u8]> {
     let mut masked = Cow::from(line);
     for at in memchr::memchr_iter(b'\\', line) {
@@ -304,7 +307,8 @@ struct Search<'a> {
 struct Ambiguous;
 
 impl Search<'_> {
-    /// Matches the fields from `index` on with the line from byte `start` on, and records each match.
+    /// Matches the fields from `index` on with the line from byte `start` on, and records each
+    /// match.
     fn match_from(
         &mut self,
         index: usize,

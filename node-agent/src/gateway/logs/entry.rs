@@ -1,16 +1,18 @@
-//! Splits nginx's error log into entries, and an entry into its parts. Every reader of that log begins here.
+//! Splits nginx's error log into entries, and an entry into its parts. Every reader of that log
+//! begins here.
 //!
 //! ```text
 //! 2026/11/21 00:42:05 [error] 77#0: *25 MESSAGE, client: ::1, server: kong, request: "GET / HTTP/1.1", referrer: "…"
 //! └─ header ───────────────────────────┘       └─ context ─────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! nginx escapes nothing here. Clients control most of the context and any text that the message quotes. So a reader decides by the
-//! header and by the *beginning* of the message, and never searches an entry.
+//! nginx escapes nothing here. Clients control most of the context and any text that the message
+//! quotes. So a reader decides by the header and by the *beginning* of the message, and never
+//! searches an entry.
 //!
-//! If a message quotes a line break, a client can forge a header too. So [`entries`] first splits the
-//! log into *pieces* at every header, and then joins the pieces that belong to one entry. That catches
-//! most forgeries, and readers also check the pid.
+//! If a message quotes a line break, a client can forge a header too. So [`entries`] first splits
+//! the log into *pieces* at every header, and then joins the pieces that belong to one entry. That
+//! catches most forgeries, and readers also check the pid.
 #![deny(clippy::disallowed_methods)]
 
 use std::borrow::Cow;
@@ -66,7 +68,8 @@ pub struct Entry<'a> {
     header: &'a str,
     /// Header, message and context.
     text: &'a str,
-    /// The header has a connection number (`*25`). Requests have one, and so do timers and `init_worker`.
+    /// The header has a connection number (`*25`). Requests have one, and so do timers and
+    /// `init_worker`.
     has_connection: bool,
 }
 
@@ -100,7 +103,8 @@ impl<'a> Entry<'a> {
 
         let end = body.trim_end_matches('\n').len();
         let context = find_context(body).unwrap_or(end..end);
-        // If nginx cut the entry off, it reaches up to the cut, even past a context mark that it quotes.
+        // If nginx cut the entry off, it reaches up to the cut, even past a context mark that it
+        // quotes.
         let cut_at = if text.as_bytes().get(MAX_ENTRY_BYTES - 1) == Some(&b'\n') {
             MAX_ENTRY_BYTES - 1
         } else {
@@ -127,7 +131,8 @@ impl<'a> Entry<'a> {
         (!self.has_connection).then(|| first_line(self.message))
     }
 
-    /// Whether the entry is about a request. A cut-off entry counts too, because it may have lost its context.
+    /// Whether the entry is about a request. A cut-off entry counts too, because it may have lost
+    /// its context.
     pub fn is_about_request(&self) -> bool {
         let names_client = CLIENT_MARKS.iter().any(|mark| self.context.contains(mark));
         self.has_connection && (names_client || self.text.len() + 1 >= MAX_ENTRY_BYTES)
@@ -169,8 +174,8 @@ impl<'a> Entry<'a> {
         Some(value.trim_end_matches('"'))
     }
 
-    /// Whether the entry should have a context, which must then be in a later piece. nginx leaves the
-    /// context out only from some of its own notes below `notice`.
+    /// Whether the entry should have a context, which must then be in a later piece. nginx leaves
+    /// the context out only from some of its own notes below `notice`.
     fn lacks_context(&self) -> bool {
         let should_have_one = self.level >= Level::Notice || self.message.starts_with('[');
         self.has_connection && should_have_one && self.context.is_empty()
@@ -208,7 +213,8 @@ fn find_context_mark(line: &str) -> Option<usize> {
     memchr::memchr_iter(b',', line.as_bytes()).find(is_mark)
 }
 
-/// The context is on the last line that has one. A mark on an earlier line is quoted, and must not cut off the stack.
+/// The context is on the last line that has one. A mark on an earlier line is quoted, and must not
+/// cut off the stack.
 fn find_context(body: &str) -> Option<Range<usize>> {
     let mut end = body.len();
     for line in body.rsplit('\n') {
@@ -283,7 +289,8 @@ fn split_at_headers(text: &str) -> Vec<Range<usize>> {
 
 /// Joins each piece whose header a client sent in a URL to the entry that quotes the decoded URL.
 ///
-/// The context at the end of that entry has the same URL still encoded, with `%0A` for the line break.
+/// The context at the end of that entry has the same URL still encoded, with `%0A` for the line
+/// break.
 fn join_forged_pieces(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>> {
     let mut joined = Vec::with_capacity(pieces.len());
     for piece in pieces {
@@ -307,7 +314,8 @@ fn join_forged_pieces(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>
     joined
 }
 
-/// The index of the piece that completes the first one: it has the context, or nginx cut the entry off there.
+/// The index of the piece that completes the first one: it has the context, or nginx cut the entry
+/// off there.
 fn find_end(text: &str, pieces: &[Range<usize>]) -> Option<usize> {
     let limit = pieces.first()?.start + MAX_ENTRY_BYTES;
     let mut candidates = pieces.iter().take_while(|piece| piece.end <= limit);

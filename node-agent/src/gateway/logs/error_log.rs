@@ -52,7 +52,8 @@ pub struct ErrorLog {
 }
 
 impl ErrorLog {
-    /// Starts at the current end of each file. Files that are not regular, such as pipes, cannot be read back.
+    /// Starts at the current end of each file. Files that are not regular, such as pipes, cannot be
+    /// read back.
     pub fn from_now(paths: &[PathBuf]) -> Self {
         let files = paths
             .iter()
@@ -194,8 +195,8 @@ pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
     (entry::decode(&text).into_owned(), idle.unwrap_or_default())
 }
 
-/// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from the last entry, because
-/// Kong's time zone may differ from that of this process.
+/// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from
+/// the last entry, because Kong's time zone may differ from that of this process.
 pub fn recent_entries(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
     let entries = entry::entries(text);
     let last = entries.last().and_then(Entry::time);

@@ -37,8 +37,8 @@ const CORE_PATHS: [&str; 7] = [
     "/resty/core/",
 ];
 
-/// The actual error message on one line, without the places in Kong's own files, the traceback and the list of searched
-/// paths.
+/// The actual error message on one line, without the places in Kong's own files, the traceback and
+/// the list of searched paths.
 pub fn extract_message(text: &str) -> String {
     let start = START_MARKERS
         .iter()
@@ -85,7 +85,8 @@ fn after_error(text: &str) -> &str {
     }
 }
 
-/// Cuts `…/kong/tools/module.lua:29: ` off the front; a plugin's own file and line are part of what Kong says.
+/// Cuts `…/kong/tools/module.lua:29: ` off the front; a plugin's own file and line are part of what
+/// Kong says.
 fn strip_core_position(text: &str) -> Option<&str> {
     let (place, rest) = text.split_once(": ")?;
     let (file, line) = place.rsplit_once(':')?;
@@ -106,7 +107,8 @@ fn is_noise(line: &str) -> bool {
         || (line.contains("[warn]") && line.starts_with("20"))
 }
 
-/// The error code for a list of plugins that does not load, from Kong's message; `fallback` for unknown messages.
+/// The error code for a list of plugins that does not load, from Kong's message; `fallback` for
+/// unknown messages.
 pub fn load_failure_code(message: &str, fallback: Code) -> Code {
     let contains = |part: &str| message.contains(part);
     if contains("is in use but not enabled")
@@ -168,7 +170,8 @@ pub fn is_about_licence(message: &str) -> bool {
         || (mentions_licence && !plugin_markers.iter().any(|mark| message.contains(mark)))
 }
 
-/// Whether Kong or nginx could not open a port or a file. Kong reports a key that it may not read like a damaged one.
+/// Whether Kong or nginx could not open a port or a file. Kong reports a key that it may not read
+/// like a damaged one.
 pub fn may_lack_rights(message: &str) -> bool {
     [
         "Permission denied",

@@ -133,7 +133,8 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
     if tree.rights.user != 0 {
         return Some(path).filter(|path| !tree.rights.is_denied(path));
     }
-    // Root's master writes through a link of Kong's user even to a file that this user may not read.
+    // Root's master writes through a link of Kong's user even to a file that this user may not
+    // read.
     match Place::resolve(&path) {
         Ok(place) if place.has_foreign_link() => Some(place.real_path()),
         _ => Some(path),

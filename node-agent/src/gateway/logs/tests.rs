@@ -202,7 +202,8 @@ fn formats((escape, format): (&str, &str)) -> Formats {
     )
 }
 
-/// The access log line of a request that got 200. `sent` fills the variables that a client controls.
+/// The access log line of a request that got 200. `sent` fills the variables that a client
+/// controls.
 fn access_line((escape, format): (&str, &str), sent: &[Vec<u8>; 3]) -> Vec<u8> {
     let escaped = |byte: &u8| match (escape, *byte) {
         ("default", b'"' | b'\\' | ..b' ' | 0x7f..) => format!("\\x{byte:02X}").into_bytes(),

@@ -1,10 +1,12 @@
 //! Recognises the uncaught Lua errors of plugins in Kong's error log.
 //!
-//! Such an error is logged in one of two ways. In `access` and `configure`, Kong catches it and names
-//! the plugin. Elsewhere, OpenResty aborts the phase or timer, and the plugin follows from the stack.
+//! Such an error is logged in one of two ways. In `access` and `configure`, Kong catches it and
+//! names the plugin. Elsewhere, OpenResty aborts the phase or timer, and the plugin follows from
+//! the stack.
 //!
-//! Clients choose parts of an entry, and plugins log what they like. So every pattern is anchored at the beginning of
-//! the entry, and a plugin is named only by Kong's own prefix, by the position before Lua's words, or by a stack frame.
+//! Clients choose parts of an entry, and plugins log what they like. So every pattern is anchored
+//! at the beginning of the entry, and a plugin is named only by Kong's own prefix, by the position
+//! before Lua's words, or by a stack frame.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_conf_editor::dialect::KongVersion;
@@ -49,14 +51,16 @@ impl InitLines {
     }
 }
 
-/// In other builds of Kong the line for errors is unknown, but not before this one. A plugin's own `init.lua` is rarely as long.
+/// In other builds of Kong the line for errors is unknown, but not before this one. A plugin's own
+/// `init.lua` is rarely as long.
 const EARLIEST_ACCESS_LINE: u32 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UncaughtError {
     /// The process that logged it.
     pub pid: i32,
-    /// Empty for a timer of Kong 3 that fails outside the files of any plugin: its entry has no stack.
+    /// Empty for a timer of Kong 3 that fails outside the files of any plugin: its entry has no
+    /// stack.
     pub plugin: String,
     /// Empty if Lua named no file.
     pub file: String,
@@ -104,8 +108,8 @@ pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<UncaughtError> {
     })
 }
 
-/// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files outside a plugin's
-/// directory, and for long paths, of which Lua logs only the end.
+/// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files
+/// outside a plugin's directory, and for long paths, of which Lua logs only the end.
 pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
     if entry.level != Level::Error {
         return None;
@@ -121,7 +125,8 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
         return None;
     }
 
-    // Plugins call each other's modules. Kong called the outermost one, so the error is that plugin's.
+    // Plugins call each other's modules. Kong called the outermost one, so the error is that
+    // plugin's.
     let frames = plugin_frames(error, named_plugin, modules);
     let plugin = match named_plugin.or(frames.last().map(|frame| frame.plugin)) {
         Some(plugin) => plugin,
@@ -152,7 +157,8 @@ struct PluginFrame<'a> {
     line: u32,
 }
 
-/// The position of `error` and the frames of its stack, as far as they are in plugins; innermost first.
+/// The position of `error` and the frames of its stack, as far as they are in plugins; innermost
+/// first.
 fn plugin_frames<'a>(
     error: &'a str,
     named_plugin: Option<&str>,
@@ -239,7 +245,8 @@ fn parse_position(text: &str) -> Option<Position<'_>> {
     })
 }
 
-/// The plugin that has this file, and the file's path below its Lua root. Of several, `named_plugin` wins.
+/// The plugin that has this file, and the file's path below its Lua root. Of several,
+/// `named_plugin` wins.
 fn find_owner<'a>(
     path: &'a str,
     named_plugin: Option<&str>,

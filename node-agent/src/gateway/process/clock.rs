@@ -16,7 +16,8 @@ pub fn ticks_now() -> u64 {
     seconds * procfs::ticks_per_second() + nanos * procfs::ticks_per_second() / 1_000_000_000
 }
 
-/// A time of the wall clock in ticks since boot. If the clock was set back past it, the current ticks.
+/// A time of the wall clock in ticks since boot. If the clock was set back past it, the current
+/// ticks.
 pub fn ticks_of(moment: SystemTime) -> u64 {
     let age = SystemTime::now()
         .duration_since(moment)

@@ -1,6 +1,7 @@
 //! Moves a process into the control groups of another, with cgroups v1 or v2.
 //!
-//! systemd ends all processes in the group of a unit or a login, including those with a session of their own.
+//! systemd ends all processes in the group of a unit or a login, including those with a session of
+//! their own.
 
 use std::fs::File;
 use std::io::{self, Write as _};

@@ -25,8 +25,8 @@ pub fn parent_environment(pid: i32) -> Vec<(String, String)> {
 
 /// The variables that a master was started with; `None` if the agent may not read its memory.
 ///
-/// nginx overwrites what `/proc/PID/environ` shows with its title. But it first copies the variables,
-/// and points the list on its stack to the copies. The stack begins with these words:
+/// nginx overwrites what `/proc/PID/environ` shows with its title. But it first copies the
+/// variables, and points the list on its stack to the copies. The stack begins with these words:
 ///
 /// ```text
 /// argc, argv[0], …, argv[argc - 1], NULL, envp[0], …, NULL

@@ -1,6 +1,7 @@
 //! Tells the master of a prefix from a process that only has its title.
 //!
-//! Every process chooses its own title. A host also sees the masters of its containers, whose prefix has the same path.
+//! Every process chooses its own title. A host also sees the masters of its containers, whose
+//! prefix has the same path.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,6 +1,7 @@
 //! Plugin servers: programs beside Kong that run its plugins in Go, Python or JavaScript.
 //!
-//! Kong lists such a plugin as loaded even if its server never started, so only the socket and the log show its health.
+//! Kong lists such a plugin as loaded even if its server never started, so only the socket and the
+//! log show its health.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -156,8 +157,8 @@ pub fn start_time_left(tree: &ProcessTree) -> Duration {
     START_TIME.saturating_sub(Duration::from_millis(age_ms))
 }
 
-/// The servers of a running Kong that accept no connection, or that exited in the last minute. Relative sockets are in
-/// `directory`.
+/// The servers of a running Kong that accept no connection, or that exited in the last minute.
+/// Relative sockets are in `directory`.
 pub async fn find_outages(
     prepared: &KongEnv,
     tree: &ProcessTree,
@@ -230,7 +231,8 @@ fn read_recent_exits(
     exits
 }
 
-/// Whether nothing listens on `socket`. Other errors, such as a lack of rights, say nothing about the server.
+/// Whether nothing listens on `socket`. Other errors, such as a lack of rights, say nothing about
+/// the server.
 async fn is_dead(socket: &Path) -> bool {
     let connected = tokio::net::UnixStream::connect(socket).await;
     connected.is_err_and(|error| {
@@ -256,7 +258,8 @@ struct Exit<'a> {
     cause: &'a str,
 }
 
-/// Reads `… [notice] 7#0: *1 [kong] process.lua:232 external pluginserver 'go' terminated: exit 2, context: ngx.timer`.
+/// Reads `… [notice] 7#0: *1 [kong] process.lua:232 external pluginserver 'go' terminated: exit 2,
+/// context: ngx.timer`.
 fn parse_exit(entry: Entry<'_>) -> Option<Exit<'_>> {
     // Kong also logs what a server prints, but without this beginning.
     let text = first_line(

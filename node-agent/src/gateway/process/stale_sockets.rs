@@ -1,6 +1,7 @@
 //! Deletes the sockets that a killed Kong has left in its prefix.
 //!
-//! nginx does not start while they exist. `kong start` deletes them, but Kong's systemd unit starts nginx directly.
+//! nginx does not start while they exist. `kong start` deletes them, but Kong's systemd unit starts
+//! nginx directly.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::ErrorKind;

@@ -1,5 +1,5 @@
-//! Finds the command that starts Kong: in its systemd unit, or among the processes above a Kong in the foreground. A
-//! `kong start` from a shell leaves no trace.
+//! Finds the command that starts Kong: in its systemd unit, or among the processes above a Kong in
+//! the foreground. A `kong start` from a shell leaves no trace.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use crate::guarded;
 
 /// Kong's option for a custom nginx template.
 pub const TEMPLATE_OPTION: &str = "--nginx-conf";
-/// A program that starts Kong can copy the pid file here, to state that it set no `KONG_…` variables.
+/// A program that starts Kong can copy the pid file here, to state that it set no `KONG_…`
+/// variables.
 const PLAIN_START: &str = "pids/plain-start.pid";
 
 fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
@@ -44,7 +45,8 @@ fn template_in(words: &[String]) -> Option<&str> {
     path.map(|path| path.trim_matches(['"', '\'', ';']))
 }
 
-/// Whether kctl sees the variables that Kong is started with. A script or a supervisor in between may set its own.
+/// Whether kctl sees the variables that Kong is started with. A script or a supervisor in between
+/// may set its own.
 pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
     let runs_kong = |words: &Vec<String>| {
         let program = words.first().and_then(|path| path.rsplit('/').next());

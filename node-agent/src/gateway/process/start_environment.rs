@@ -1,8 +1,8 @@
 //! Finds the `KONG_…` variables that Kong is started with, as far as they are visible.
 //!
-//! They override kong.conf at the next start. A running Kong does not show them, because nginx overwrites its
-//! environment. So this module reads their sources: the process that started Kong, its systemd unit, and the agent's
-//! own environment, which in a container is Kong's too.
+//! They override kong.conf at the next start. A running Kong does not show them, because nginx
+//! overwrites its environment. So this module reads their sources: the process that started Kong,
+//! its systemd unit, and the agent's own environment, which in a container is Kong's too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,7 +19,8 @@ use crate::gateway::{WantedPlugins, process};
 
 pub type Variables = BTreeMap<String, String>;
 
-/// Variables that Kong's own process reads besides its settings: a licence and the credentials of vaults.
+/// Variables that Kong's own process reads besides its settings: a licence and the credentials of
+/// vaults.
 const READ_BY_KONG: [&str; 8] = [
     "KONG_LICENSE_DATA",
     "KONG_LICENSE_PATH",
@@ -59,7 +60,8 @@ pub fn of(tree: Option<&ProcessTree>) -> Variables {
     variables
 }
 
-/// `KONG_…` variables of this process, and of the systemd unit that starts the stopped Kong of `prefix`.
+/// `KONG_…` variables of this process, and of the systemd unit that starts the stopped Kong of
+/// `prefix`.
 pub fn of_next_start(prefix: &Path) -> Variables {
     let unit = Unit::of(prefix, None)
         .map(|unit| unit.variables())
@@ -71,8 +73,8 @@ pub fn of_next_start(prefix: &Path) -> Variables {
         .collect()
 }
 
-/// Variables that nginx passes from its own environment to Kong's workers: the names in `nginx_main_env` without a
-/// value.
+/// Variables that nginx passes from its own environment to Kong's workers: the names in
+/// `nginx_main_env` without a value.
 fn passed_to_workers(main_env: &str) -> impl Iterator<Item = &str> {
     let entries = main_env
         .split(';')
@@ -80,8 +82,8 @@ fn passed_to_workers(main_env: &str) -> impl Iterator<Item = &str> {
     entries.filter(|entry| !entry.is_empty() && !entry.contains('='))
 }
 
-/// Variables that Kong needs at its start besides its settings. Kong's user can write `main_env`, so
-/// if the agent is root and Kong is not, the values never come from the agent's environment.
+/// Variables that Kong needs at its start besides its settings. Kong's user can write `main_env`,
+/// so if the agent is root and Kong is not, the values never come from the agent's environment.
 pub fn restart_variables(main_env: &str, identity: &Identity) -> Variables {
     let worker_variables: Vec<&str> = passed_to_workers(main_env).collect();
     let needed = |key: &str| worker_variables.contains(&key) || READ_BY_KONG.contains(&key);
@@ -94,7 +96,8 @@ pub fn restart_variables(main_env: &str, identity: &Identity) -> Variables {
     variables
 }
 
-/// Returns an error when a Kong that this process starts would lack variables that the running one was started with.
+/// Returns an error when a Kong that this process starts would lack variables that the running one
+/// was started with.
 ///
 /// # Errors
 /// `RESTART_LOSES_ENVIRONMENT`.

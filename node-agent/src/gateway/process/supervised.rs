@@ -1,7 +1,8 @@
-//! Supports a *supervised* agent: one that `kctl node-agent run` has started beside Kong in a container.
+//! Supports a *supervised* agent: one that `kctl node-agent run` has started beside Kong in a
+//! container.
 //!
-//! Such an agent has Kong's own environment, and its supervisor ends it when Kong stops. Kong usually
-//! logs to its standard streams there, so the supervisor writes a *copy* of each to a file.
+//! Such an agent has Kong's own environment, and its supervisor ends it when Kong stops. Kong
+//! usually logs to its standard streams there, so the supervisor writes a *copy* of each to a file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -92,8 +93,8 @@ fn find_stream(mut path: PathBuf) -> Option<Stream> {
     None
 }
 
-/// Does not return while Kong stops, so that the agent reports nothing that the stop caused. A failure would roll back
-/// a good release whenever a group is scaled down.
+/// Does not return while Kong stops, so that the agent reports nothing that the stop caused. A
+/// failure would roll back a good release whenever a group is scaled down.
 pub async fn wait_if_stopping(prefix: &Path, has_failed: bool) {
     if !is_supervised() {
         return;

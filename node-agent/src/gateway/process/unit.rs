@@ -21,7 +21,8 @@ const PROPERTIES: &str = "--property=Id,MainPID,LoadState,UnitFileState,Job,User
 pub struct Unit(String);
 
 impl Unit {
-    /// The unit that the running master belongs to. For a stopped Kong, the packaged unit that starts `prefix`.
+    /// The unit that the running master belongs to. For a stopped Kong, the packaged unit that
+    /// starts `prefix`.
     pub fn of(prefix: &Path, tree: Option<&ProcessTree>) -> Option<Self> {
         match tree {
             Some(tree) => Self::of_process(tree.master.pid),

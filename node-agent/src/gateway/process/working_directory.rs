@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use super::unit::Unit;
 use crate::gateway::process;
 
-/// The directory of the running master. For a stopped Kong, the one that its systemd unit names, else this process's
-/// own.
+/// The directory of the running master. For a stopped Kong, the one that its systemd unit names,
+/// else this process's own.
 pub fn of(prefix: &Path) -> PathBuf {
     process::master_directory(prefix).unwrap_or_else(|| of_next_start(prefix))
 }
@@ -19,7 +19,8 @@ fn of_next_start(prefix: &Path) -> PathBuf {
         .unwrap_or_else(|| "/".into())
 }
 
-/// As [`of`], but remembers the last running master's directory. A stopped Kong most likely starts there again.
+/// As [`of`], but remembers the last running master's directory. A stopped Kong most likely starts
+/// there again.
 #[derive(Debug, Default)]
 pub struct WorkingDirCache(Mutex<Option<PathBuf>>);
 

@@ -1,4 +1,5 @@
-//! The directory around a scratch prefix. It stays the agent's, so other users cannot put links where the agent writes.
+//! The directory around a scratch prefix. It stays the agent's, so other users cannot put links
+//! where the agent writes.
 #![expect(clippy::disallowed_methods, reason = "no other user can write here")]
 
 use std::collections::BTreeSet;
@@ -31,7 +32,8 @@ impl PrivateDirectory {
         self.0.path()
     }
 
-    /// Lets these users enter, and no others. A file system without access control lists admits the group of the first.
+    /// Lets these users enter, and no others. A file system without access control lists admits the
+    /// group of the first.
     pub fn admit(&self, users: &[Rights]) -> io::Result<()> {
         let others: Vec<&Rights> = users.iter().filter(|rights| rights.drops_root()).collect();
         let Some(first) = others.first() else {
@@ -78,7 +80,8 @@ impl PrivateDirectory {
     }
 }
 
-/// `u::rwx,u:USER:x,g::-,m::x,o::-` in the format of linux/posix_acl_xattr.h. libacl would be a dependency at run time.
+/// `u::rwx,u:USER:x,g::-,m::x,o::-` in the format of linux/posix_acl_xattr.h. libacl would be a
+/// dependency at run time.
 fn encode_access_list(users: &BTreeSet<u32>) -> Vec<u8> {
     const VERSION: u32 = 2;
     const OWNER: u16 = 0x01;

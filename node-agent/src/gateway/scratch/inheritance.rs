@@ -1,8 +1,9 @@
 //! Decides which settings of the node a scratch Kong gets (I20).
 //!
-//! It inherits only what is listed here: settings that affect how plugins load, and that start no program, open no port,
-//! write no file and contact no peer. Name servers and vaults are the exception, because Kong only reads from them. Every
-//! other setting has Kong's default, or a value of the scratch Kong's own.
+//! It inherits only what is listed here: settings that affect how plugins load, and that start no
+//! program, open no port, write no file and contact no peer. Name servers and vaults are the
+//! exception, because Kong only reads from them. Every other setting has Kong's default, or a value
+//! of the scratch Kong's own.
 #![deny(clippy::disallowed_methods)]
 
 use std::path::Path;
@@ -12,7 +13,8 @@ use kctl_conf_editor::kong_conf::KongConf;
 use crate::gateway::conf::effective::{Environment, variable};
 use crate::gateway::process::plugin_servers::{self, PluginServer};
 
-/// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from them.
+/// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from
+/// them.
 const INHERITED_KEYS: &str = "\
     plugins custom_plugins lua_package_path lua_package_cpath lua_socket_pool_size openresty_path license_data license_path \
     dns_resolver dns_hostsfile resolver_address resolver_hosts_file new_dns_client wasm_filters_path wasm_dynamic_module \
@@ -23,12 +25,14 @@ const INHERITED_KEYS: &str = "\
     tracing_instrumentations tracing_sampling_rate opentelemetry_tracing opentelemetry_tracing_sampling_rate \
     tls_certificate_verify schema_alias_conflict_mode enforce_route_path_pattern";
 
-/// Prefixes of inherited keys. A key for which [`names_external_resource`] holds is still left out, because a later Kong may add one.
+/// Prefixes of inherited keys. A key for which [`names_external_resource`] holds is still left out,
+/// because a later Kong may add one.
 const INHERITED_PREFIXES: &str = "\
     lua_ untrusted_lua vaults dns_ resolver_ ssl_ client_ssl_ admin_ssl_ status_ssl_ headers real_ip_ error_template_ \
     upstream_keepalive db_cache_ db_update_ worker_ router_ route_ request_debug wasm pdk_";
 
-/// Prefixes of keys that are always inherited. [`super::isolation`] takes care of the directives for nginx.
+/// Prefixes of keys that are always inherited. [`super::isolation`] takes care of the directives
+/// for nginx.
 const ALWAYS_INHERITED_PREFIXES: &str = "nginx_ vault_";
 
 /// Prefixes of the database's keys. Only a Kong that cannot start without a database inherits them.
@@ -39,14 +43,15 @@ const EXTERNAL_RESOURCE_WORDS: &str = "\
     cmd command exe exec socket sock listen log path dir file pid dump \
     host port address endpoint server servers url uri storage";
 
-/// First words of the other settings of Kong and Kong Enterprise. A `KONG_*` variable with another first word is a plugin's.
+/// First words of the other settings of Kong and Kong Enterprise. A `KONG_*` variable with another
+/// first word is a plugin's.
 const OTHER_SETTING_WORDS: &str = "\
     prefix role database pg cassandra db declarative lmdb node log anonymous proxy stream admin status debug cluster \
     incremental legacy pluginserver go portal vitals smtp keyring audit tracing generate analytics konnect event enforce \
     rbac custom identity ai";
 
-/// Beginnings of variables that belong to the running Kong's processes or to kctl: sockets, secrets of one start, and the paths
-/// that a scratch Kong has from the agent and from its kong.conf.
+/// Beginnings of variables that belong to the running Kong's processes or to kctl: sockets, secrets
+/// of one start, and the paths that a scratch Kong has from the agent and from its kong.conf.
 const PROCESS_VARIABLES: &str =
     "NOTIFY_SOCKET LISTEN_FD LISTEN_PID WATCHDOG_ KONG_PROCESS_SECRETS KCTL_ LUA_PATH LUA_CPATH";
 
@@ -95,10 +100,11 @@ impl ScratchConfig {
         self.environment.insert(variable(key), value.into());
     }
 
-    /// Lets Kong learn the plugins of `servers` by running their queries in `directory`, without starting a server.
+    /// Lets Kong learn the plugins of `servers` by running their queries in `directory`, without
+    /// starting a server.
     ///
-    /// Kong rejects an empty start command, and without one it runs the program that has the server's name. So the servers
-    /// get other names.
+    /// Kong rejects an empty start command, and without one it runs the program that has the
+    /// server's name. So the servers get other names.
     pub fn add_query_only_servers(&mut self, servers: &[PluginServer], directory: &Path) {
         let directory = directory.to_str().filter(|path| *path != "/");
         let cd_command = directory
@@ -140,7 +146,8 @@ pub fn key_of(variable: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken from what it has rendered.
+/// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken
+/// from what it has rendered.
 pub fn is_for_plugins(name: &str) -> bool {
     let is_setting =
         |key: String| (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_");
@@ -184,8 +191,8 @@ fn names_external_resource(key: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Settings of Kong 2.8 to 3.9 and of Kong Enterprise that name a command, socket, listener, file to write or peer, or that
-    /// switch one on.
+    /// Settings of Kong 2.8 to 3.9 and of Kong Enterprise that name a command, socket, listener,
+    /// file to write or peer, or that switch one on.
     const WITHHELD: &str = "\
         prefix role database node_id anonymous_reports declarative_config declarative_config_string lmdb_environment_path \
         proxy_listen stream_listen admin_listen admin_gui_listen status_listen cluster_listen cluster_telemetry_listen \

@@ -1,7 +1,9 @@
-//! Lets a scratch Kong use the node's own nginx configuration: a custom template, or files that kong.conf includes.
+//! Lets a scratch Kong use the node's own nginx configuration: a custom template, or files that
+//! kong.conf includes.
 //!
-//! Plugins may need its dictionaries and variables. But it also names ports, logs and caches of the running Kong, which
-//! a second one must not touch. So [`isolate`] inlines all includes, and rewrites or deletes each such directive.
+//! Plugins may need its dictionaries and variables. But it also names ports, logs and caches of the
+//! running Kong, which a second one must not touch. So [`isolate`] inlines all includes, and
+//! rewrites or deletes each such directive.
 //!
 //! Kong's user can include any file, so call this module with Kong's rights.
 
@@ -34,8 +36,8 @@ const LMDB_DIRECTIVES: [(&str, &str); 2] = [
     ("lmdb_map_size", "128m"),
 ];
 
-/// The user's own files in `prefix` that its nginx configuration names by a relative path. nginx looks for them in a
-/// scratch prefix too.
+/// The user's own files in `prefix` that its nginx configuration names by a relative path. nginx
+/// looks for them in a scratch prefix too.
 pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut to_visit = vec![(prefix.join(MAIN), 0)];
@@ -154,7 +156,8 @@ fn has_shared_dict(directives: &[Directive], name: &str) -> bool {
     })
 }
 
-/// Whether the setting `nginx_<block>_<directive> = value` could make a scratch Kong use a port, file or peer of the running one.
+/// Whether the setting `nginx_<block>_<directive> = value` could make a scratch Kong use a port,
+/// file or peer of the running one.
 pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
     let Some((_, name)) = key
         .strip_prefix("nginx_")
@@ -167,7 +170,8 @@ pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
         .any(|directive| names_external_resource(&directive.name))
 }
 
-/// Whether a directive names, or may bring, something outside the prefix that nginx uses without a request.
+/// Whether a directive names, or may bring, something outside the prefix that nginx uses without a
+/// request.
 fn names_external_resource(directive: &str) -> bool {
     let first = directive.split('_').next();
     let last = directive.rsplit('_').next();
@@ -238,7 +242,8 @@ impl Isolation<'_> {
                     directive.args.get(1..)?.join(" ")
                 )
             }
-            // Other modules' directives of these kinds are left out. The head of a block has to stay.
+            // Other modules' directives of these kinds are left out. The head of a block has to
+            // stay.
             _ => {
                 let names_a_place = directive
                     .args

@@ -31,7 +31,8 @@ const LAYOUTS: [Layout; 2] = [
     },
 ];
 
-/// Bytes that are left below the tightest limit of this process's cgroups; `u64::MAX` without a limit.
+/// Bytes that are left below the tightest limit of this process's cgroups; `u64::MAX` without a
+/// limit.
 pub fn available() -> u64 {
     available_to(std::process::id().cast_signed())
 }

@@ -1,4 +1,5 @@
-//! Closes the ports of a scratch Kong to other local users. Kong's settings cannot name a unix socket, so nginx demands a header.
+//! Closes the ports of a scratch Kong to other local users. Kong's settings cannot name a unix
+//! socket, so nginx demands a header.
 
 /// nginx reads it as `$http_kctl_secret`.
 pub const HEADER: &str = "Kctl-Secret";
@@ -16,12 +17,14 @@ impl Secret {
         &self.0
     }
 
-    /// The directive for a `server` block. nginx runs it before it chooses a location, whatever `satisfy` says.
+    /// The directive for a `server` block. nginx runs it before it chooses a location, whatever
+    /// `satisfy` says.
     pub fn directive(&self) -> String {
         format!("if ($http_kctl_secret != {}) {{ return 403; }}", self.0)
     }
 
-    /// The setting that injects the directive into one of Kong's servers. A setting cannot end with a block.
+    /// The setting that injects the directive into one of Kong's servers. A setting cannot end with
+    /// a block.
     pub fn setting(&self, server: &str) -> (String, String) {
         (
             format!("nginx_{server}_allow"),

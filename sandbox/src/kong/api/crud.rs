@@ -238,7 +238,8 @@ impl Target<'_> {
         Ok(decoded)
     }
 
-    /// Refuses the write on a node without a database, which Kong does after it has validated the entity.
+    /// Refuses the write on a node without a database, which Kong does after it has validated the
+    /// entity.
     fn ensure_writable(&self, verb: &str, key: &str) -> Result<(), ApiError> {
         if self.node.store().is_writable() {
             return Ok(());

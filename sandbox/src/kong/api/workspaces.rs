@@ -1,4 +1,5 @@
-//! `/workspaces`, which open-source Kong serves from 2.1 to 3.6. It has one workspace and no paths below it.
+//! `/workspaces`, which open-source Kong serves from 2.1 to 3.6. It has one workspace and no paths
+//! below it.
 
 use http::Method;
 use serde_json::{Value, json};

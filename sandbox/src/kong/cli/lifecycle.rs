@@ -59,7 +59,8 @@ pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), Str
         command.env("KONG_CONF", file);
     }
     if conf.text("nginx_main_daemon") != "on" {
-        // In the foreground the command becomes nginx, so that a supervisor's signals reach the master.
+        // In the foreground the command becomes nginx, so that a supervisor's signals reach the
+        // master.
         return Err(format!("could not start nginx: {}", command.exec()));
     }
 
@@ -83,8 +84,9 @@ pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), Str
     Err(format!("{}/kong/cmd/start.lua:99: {text}", lua::KONG_LUA))
 }
 
-/// `kong stop`: sends TERM and does not check the result. Kong's own command takes longer to end than its master, so a
-/// start right after it never meets the old master. This command is faster and has to wait a moment.
+/// `kong stop`: sends TERM and does not check the result. Kong's own command takes longer to end
+/// than its master, so a start right after it never meets the old master. This command is faster
+/// and has to wait a moment.
 pub fn stop(args: &Args, output: &mut Output) -> Outcome {
     let prefix = loading::prefix(args)?;
     signal_master(&prefix, Signal::TERM)?;

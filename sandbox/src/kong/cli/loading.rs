@@ -48,7 +48,8 @@ pub fn conf_from_text(text: &str, args: &Args) -> Result<Conf, String> {
     from_text(Some(text), args.prefix.as_deref())
 }
 
-/// The configuration of a command that only looks at a prefix: what `.kong_env` says wins over any file.
+/// The configuration of a command that only looks at a prefix: what `.kong_env` says wins over any
+/// file.
 pub fn prefix_conf(args: &Args) -> Result<Conf, String> {
     let from_args = conf(args)?;
     let prefix = from_args.prefix();

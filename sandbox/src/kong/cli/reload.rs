@@ -1,4 +1,5 @@
-//! `kong reload`: rewrites the prefix and signals the master. It does not check whether the master succeeds.
+//! `kong reload`: rewrites the prefix and signals the master. It does not check whether the master
+//! succeeds.
 
 use super::args::Args;
 use super::{Outcome, Output, loading, verbose};
@@ -24,7 +25,8 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     let mut text = std::fs::read_to_string(prefix::kong_env(&prefix))
         .map_err(|_| format!("nginx not running in prefix: {}", prefix.display()))?;
     if args.conf.is_some() && version::since(2, 3, 0) {
-        // The file is merged over the current settings, so a key that was deleted from it keeps its old value.
+        // The file is merged over the current settings, so a key that was deleted from it keeps its
+        // old value.
         text.push('\n');
         text.push_str(&loading::text(args)?.unwrap_or_default());
     }

@@ -1,4 +1,5 @@
-//! Certificates of the listeners. Kong generates default ones, and moves those that are given as content into files.
+//! Certificates of the listeners. Kong generates default ones, and moves those that are given as
+//! content into files.
 
 use std::fs;
 use std::io;
@@ -44,7 +45,8 @@ impl Conf {
         Ok(conf)
     }
 
-    /// Creates the two default certificates unless they exist. Kong's first has an RSA key; here both use ECDSA.
+    /// Creates the two default certificates unless they exist. Kong's first has an RSA key; here
+    /// both use ECDSA.
     fn generate_defaults(
         &self,
         cert_setting: &str,

@@ -1,4 +1,5 @@
-//! The settings of Kong 3.9 with their types and defaults, and the paths it derives from the prefix.
+//! The settings of Kong 3.9 with their types and defaults, and the paths it derives from the
+//! prefix.
 
 use kctl_shared::name::is_bundled_in;
 

@@ -1,4 +1,5 @@
-//! Parses the `key = value` syntax of `kong.conf` and `.kong_env`, with the quirks of Kong's reader.
+//! Parses the `key = value` syntax of `kong.conf` and `.kong_env`, with the quirks of Kong's
+//! reader.
 
 use crate::kong::version;
 
@@ -80,7 +81,8 @@ pub fn escape(value: &str) -> String {
     value.replace('#', "\\#")
 }
 
-/// The items of a list value. Items are trimmed; an empty item between commas stays, as Kong keeps it.
+/// The items of a list value. Items are trimmed; an empty item between commas stays, as Kong keeps
+/// it.
 pub fn items(value: &str) -> Vec<String> {
     if value.trim().is_empty() {
         return Vec::new();

@@ -74,8 +74,8 @@ impl ParseError {
             .unwrap_or_else(|| json!({"error": self.text}))
     }
 
-    /// Moves the errors of entities out of [`Self::fields`] into a flat list, for `flatten_errors=1`.
-    /// `None` if the text is no configuration at all.
+    /// Moves the errors of entities out of [`Self::fields`] into a flat list, for
+    /// `flatten_errors=1`. `None` if the text is no configuration at all.
     pub fn flatten(&mut self) -> Option<Value> {
         let fields = self.fields.as_mut()?;
         Some(flattened::take(&mut self.document, fields))
@@ -184,7 +184,8 @@ fn root_errors(root: &Value) -> Map<String, Value> {
     errors
 }
 
-/// Kong's indented rendering of the errors of a file. `list` is the name of the list that `errors` belongs to.
+/// Kong's indented rendering of the errors of a file. `list` is the name of the list that `errors`
+/// belongs to.
 fn render_errors(errors: &Value, list: &str, depth: usize) -> String {
     let indent = "  ".repeat(depth);
     let line = |head: String, error: &Value, name: &str| match error {

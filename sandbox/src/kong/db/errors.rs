@@ -71,7 +71,8 @@ impl ApiError {
         self
     }
 
-    /// 405 for a write to a node without a database. `by` is the field that names the entity in the path.
+    /// 405 for a write to a node without a database. `by` is the field that names the entity in the
+    /// path.
     pub fn no_database(verb: &str, kind: &str, by: Option<&str>) -> Self {
         let by = by.map(|field| format!(" by '{field}'")).unwrap_or_default();
         let message = format!("cannot {verb} '{kind}' entities{by} when not using a database");

@@ -130,7 +130,8 @@ pub fn data_planes(node: &Rc<Node>, query: &PageQuery) -> Result<(u16, Value), A
     Ok((200, page.answer("/clustering/data-planes", Some(query))))
 }
 
-/// The configuration for data planes: without disabled entities and those that depend on a disabled service.
+/// The configuration for data planes: without disabled entities and those that depend on a disabled
+/// service.
 fn export(data: &Data) -> Value {
     let is_disabled = |row: &Value| row["enabled"] == false;
     let disabled_services: Vec<&Value> = data

@@ -16,7 +16,8 @@ use crate::kong::{encoding, log, version};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the configuration of a data plane equal to that of its control plane. One worker does this for the node.
+/// Keeps the configuration of a data plane equal to that of its control plane. One worker does this
+/// for the node.
 pub fn follow_control_plane(node: &Rc<Node>) {
     let node = Rc::clone(node);
     spawn_local(async move {

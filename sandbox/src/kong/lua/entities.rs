@@ -35,7 +35,8 @@ fn dao_function(lua: &Lua, name: &str) -> mlua::Result<Function> {
     require.call::<Table>("kong.standin.dao")?.get(name)
 }
 
-/// Validates and completes an entity without a look at the datastore. `is_text` says that all values came as text.
+/// Validates and completes an entity without a look at the datastore. `is_text` says that all
+/// values came as text.
 pub fn complete(lua: &Lua, kind: &str, value: &Value, is_text: bool) -> Result<Value, Refusal> {
     let call = || dao_function(lua, "validate")?.call((kind, json::to_lua(lua, value)?, is_text));
     convert_result(lua, call())

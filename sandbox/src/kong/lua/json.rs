@@ -1,4 +1,5 @@
-//! JSON values to Lua and back, with Kong's conventions: `null` is `ngx.null`, arrays carry a metatable.
+//! JSON values to Lua and back, with Kong's conventions: `null` is `ngx.null`, arrays carry a
+//! metatable.
 
 use mlua::{Lua, Result, Table, Value as LuaValue};
 use serde_json::{Map, Number, Value};
@@ -112,7 +113,8 @@ fn convert_object(table: &Table, array_marker: &Table, depth: usize) -> Result<V
     Ok(Value::Object(entries))
 }
 
-/// The highest position in a table that has only positions as keys, as in a list with gaps. An empty table is no list.
+/// The highest position in a table that has only positions as keys, as in a list with gaps. An
+/// empty table is no list.
 fn list_length(table: &Table) -> Result<Option<usize>> {
     let mut length = None;
     for pair in table.pairs::<LuaValue, LuaValue>() {

@@ -53,7 +53,8 @@ fn default_cpath() -> String {
     .join(";")
 }
 
-/// Paths for nginx, from `lua_package_path` and `lua_package_cpath` as rendered; each `;;` stands for the defaults.
+/// Paths for nginx, from `lua_package_path` and `lua_package_cpath` as rendered; each `;;` stands
+/// for the defaults.
 pub fn nginx(package_path: &str, package_cpath: &str) -> SearchPaths {
     SearchPaths {
         path: package_path.replace(";;", &format!(";{};", default_path())),
@@ -78,7 +79,8 @@ pub fn command_line(conf: &Conf) -> SearchPaths {
     }
 }
 
-/// `lua_package_path` as `nginx-kong.conf` has it: the `LUA_PATH` of the command line's environment leaks in.
+/// `lua_package_path` as `nginx-kong.conf` has it: the `LUA_PATH` of the command line's environment
+/// leaks in.
 pub fn rendered_path(conf: &Conf) -> String {
     let from_environment = std::env::var("LUA_PATH").unwrap_or_default();
     format!("{};{from_environment};;", conf.text("lua_package_path"))

@@ -1,13 +1,14 @@
 //! The Lua sources of the stand-in, with the file names and line numbers of Kong's own files.
 //!
-//! Kong's errors contain tracebacks through its own files. A source here may replace such a file: it is compiled under
-//! that file's name, and a line `--@N` moves the text after it to line N, so that Lua itself writes Kong's traceback.
+//! Kong's errors contain tracebacks through its own files. A source here may replace such a file:
+//! it is compiled under that file's name, and a line `--@N` moves the text after it to line N, so
+//! that Lua itself writes Kong's traceback.
 
 /// Where Kong's own Lua tree is installed.
 pub const KONG_LUA: &str = "/usr/local/share/lua/5.1";
 
-/// One source of the prelude: its name, the file it stands for (below [`KONG_LUA`] unless it starts with `=` or `@`)
-/// and its text.
+/// One source of the prelude: its name, the file it stands for (below [`KONG_LUA`] unless it starts
+/// with `=` or `@`) and its text.
 type Source = (&'static str, &'static str, &'static str);
 
 const SOURCES: &[Source] = &[
@@ -167,7 +168,8 @@ pub fn find(name: &str) -> Option<(String, String)> {
     Some((chunk, lay_out(text)))
 }
 
-/// Moves the text after each `--@N` to line N. A mark has no effect if the text is already past that line.
+/// Moves the text after each `--@N` to line N. A mark has no effect if the text is already past
+/// that line.
 fn lay_out(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 1024);
     let mut line = 1;

@@ -53,7 +53,8 @@ pub enum CycleError {
     Lua(String),
 }
 
-/// Reads the configuration that the command line left in the prefix. The master's environment does not count.
+/// Reads the configuration that the command line left in the prefix. The master's environment does
+/// not count.
 pub fn read_conf(prefix: &Path) -> Result<Conf, String> {
     if version::is_before_0_9() {
         // The command line has put it into the master's environment.

@@ -1,7 +1,8 @@
 //! A listener that loses no accepted connection when its worker drains.
 //!
-//! A draining worker accepts no new connections, but still answers clients that connected a moment before. The HTTP
-//! library would close such a connection as idle, so the drain waits for its first byte.
+//! A draining worker accepts no new connections, but still answers clients that connected a moment
+//! before. The HTTP library would close such a connection as idle, so the drain waits for its first
+//! byte.
 
 use std::io;
 use std::net::SocketAddr;
@@ -44,7 +45,8 @@ impl DrainingListener {
         }
     }
 
-    /// Ends when the worker drains and every accepted connection has sent its first byte or timed out.
+    /// Ends when the worker drains and every accepted connection has sent its first byte or timed
+    /// out.
     pub fn closing(&self) -> impl Future<Output = ()> + use<> {
         let mut draining = self.draining.clone();
         let mut idle_count = self.idle_count.subscribe();

@@ -185,7 +185,8 @@ impl Master<'_> {
         );
         let mut cycle = match new_cycle {
             Ok(cycle) => cycle,
-            // Before 0.9, this error ended the master and orphaned its workers. Here they are stopped too.
+            // Before 0.9, this error ended the master and orphaned its workers. Here they are
+            // stopped too.
             Err(CycleError::Lua(error)) if version::is_before_0_9() => {
                 log::write(
                     "error",

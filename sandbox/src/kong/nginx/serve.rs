@@ -80,13 +80,15 @@ struct ListenerContext {
     jobs: mpsc::UnboundedSender<Job>,
 }
 
-/// Starts answering on all sockets. The future ends when `draining` was set and the last request is over.
+/// Starts answering on all sockets. The future ends when `draining` was set and the last request is
+/// over.
 pub fn start(
     node: &Rc<Node>,
     listeners: &[BoundSocket],
     draining: &watch::Receiver<bool>,
 ) -> std::io::Result<impl Future<Output = ()> + use<>> {
-    // Unbounded on purpose: every job holds a connection, and those are bounded by the process's descriptors.
+    // Unbounded on purpose: every job holds a connection, and those are bounded by the process's
+    // descriptors.
     let (jobs, mut inbox) = mpsc::unbounded_channel::<Job>();
     let mut servers = JoinSet::new();
     for bound in listeners {

@@ -1,4 +1,5 @@
-//! TLS on listeners with the flag `ssl`. The master reads the certificates, so a new file counts from the next reload.
+//! TLS on listeners with the flag `ssl`. The master reads the certificates, so a new file counts
+//! from the next reload.
 
 use std::error::Error;
 use std::io;
@@ -20,7 +21,8 @@ use crate::kong::conf::Conf;
 pub enum Transport {
     Plain,
     Tls,
-    /// TLS without the required client certificate. nginx completes the handshake and rejects each request.
+    /// TLS without the required client certificate. nginx completes the handshake and rejects each
+    /// request.
     Uncertified,
 }
 
@@ -32,7 +34,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads the settings of `proxy`, `admin` or `status`. Of several certificates, the server shows the last.
+    /// Reads the settings of `proxy`, `admin` or `status`. Of several certificates, the server
+    /// shows the last.
     pub fn load(conf: &Conf, server: &str) -> Result<Self, Box<dyn Error>> {
         // A directive of the server overrides that of the `http` block.
         let directive = |name: &str| {

@@ -204,7 +204,8 @@ impl LuaRequest {
         }
     }
 
-    /// The final response: what the upstream or a plugin sent, with the headers and status the table has now.
+    /// The final response: what the upstream or a plugin sent, with the headers and status the
+    /// table has now.
     pub fn render(&self, mut parts: Parts, body: Body, body_changed: bool) -> Response {
         if let Some(status) = self.status() {
             parts.status = status;

@@ -13,8 +13,9 @@ use super::{LuaRequest, RouteMatch};
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
-/// A service with this host is answered by the stand-in itself, after the seconds that the query's `delay` asks for
-/// (`forever` streams without end), so that a long request needs no upstream of its own.
+/// A service with this host is answered by the stand-in itself, after the seconds that the query's
+/// `delay` asks for (`forever` streams without end), so that a long request needs no upstream of
+/// its own.
 const DELAY_HOST: &str = "standin-delay";
 const MAX_DELAY_SECS: f64 = 3600.0;
 
@@ -248,7 +249,8 @@ fn upstream_path(incoming: &Incoming, route_match: &RouteMatch) -> String {
     }
 }
 
-/// The client's headers as the upstream gets them: without those of the connection, and with Kong's.
+/// The client's headers as the upstream gets them: without those of the connection, and with
+/// Kong's.
 fn upstream_headers(
     incoming: &Incoming,
     route_match: &RouteMatch,

@@ -1,5 +1,5 @@
-//! The part of the dictionary `prometheus_metrics` that counts Kong's answers by status code. All workers share the
-//! counters. They survive reloads and end with the master.
+//! The part of the dictionary `prometheus_metrics` that counts Kong's answers by status code. All
+//! workers share the counters. They survive reloads and end with the master.
 //!
 //! The workers are processes, so the counters live in a fixed array of atomic cells in shared
 //! memory. Each counter takes one *slot* of that array, which also holds its name.
@@ -56,7 +56,8 @@ fn try_claim(slot: &[AtomicU64], name: &str) -> bool {
     true
 }
 
-/// All counters. Sums slots with the same name: two workers may have started the same counter at the same time.
+/// All counters. Sums slots with the same name: two workers may have started the same counter at
+/// the same time.
 pub fn all(cells: &[AtomicU64]) -> BTreeMap<String, u64> {
     let mut totals = BTreeMap::new();
     for slot in cells.chunks_exact(CELLS_PER_SLOT) {

@@ -9,8 +9,9 @@ use super::canonical_value;
 use crate::schema::Field;
 use crate::secret::is_masked;
 
-/// For each wanted element, its counterpart: the live element that agrees in everything that is not masked, at the same
-/// position if possible; otherwise the one at the same position, if no other element claims it.
+/// For each wanted element, its counterpart: the live element that agrees in everything that is not
+/// masked, at the same position if possible; otherwise the one at the same position, if no other
+/// element claims it.
 pub(super) fn align<'a>(
     element: &Field,
     wanted: &[Value],

@@ -7,7 +7,8 @@ use serde_json::{Map, Value};
 
 use crate::schema::{Alias, AliasTarget, Record};
 
-/// The fields of a record under their present names. A value under the new name wins over the one under the old name.
+/// The fields of a record under their present names. A value under the new name wins over the one
+/// under the old name.
 pub(super) fn apply_aliases<'a>(
     record: &Record,
     given: &'a Map<String, Value>,

@@ -9,8 +9,9 @@ use super::{align::align, is_unset, rename::apply_aliases};
 use crate::schema::{Field, Kind, Record, Schema};
 use crate::secret::{contains_mask, is_masked};
 
-/// What the user wrote, under present names, with two additions from the live configuration: values that Kong generates
-/// and the user does not give, and values that the user's file masks. Kong fills in the defaults.
+/// What the user wrote, under present names, with two additions from the live configuration: values
+/// that Kong generates and the user does not give, and values that the user's file masks. Kong
+/// fills in the defaults.
 ///
 /// Fails with the paths of masked values that have no counterpart in Kong.
 pub fn build_writable(
@@ -171,7 +172,8 @@ impl ConfigBuilder {
     }
 }
 
-/// Whether a part of the list comes from Kong: a masked value, or a generated one that the user does not give.
+/// Whether a part of the list comes from Kong: a masked value, or a generated one that the user
+/// does not give.
 fn needs_live(element: &Field, list: &[Value]) -> bool {
     list.iter().any(contains_mask) || has_generated_field(element)
 }

@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use crate::secret::{Secrets, mask};
 
-/// A field with its value in Kong and the wanted one. Values are not masked: see [`FieldChange::masked`].
+/// A field with its value in Kong and the wanted one. Values are not masked: see
+/// [`FieldChange::masked`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FieldChange {
     /// Like `config.redis.host`; elements of lists have their index, from 0.

@@ -35,8 +35,8 @@ const KNOWN_FIELDS: [&str; 16] = [
     "run_on",
 ];
 
-/// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so fields of `live` that an entry cannot describe
-/// (Enterprise's `partials` and `condition`) are kept.
+/// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so fields of `live` that an entry
+/// cannot describe (Enterprise's `partials` and `condition`) are kept.
 pub(super) fn build_body(
     wanted: &ResolvedEntry,
     id: &str,
@@ -73,8 +73,8 @@ pub(super) fn build_body(
     body
 }
 
-/// The form in which entities are compared, from a body or a row of Kong. Without a schema, the configuration stays as
-/// it is.
+/// The form in which entities are compared, from a body or a row of Kong. Without a schema, the
+/// configuration stays as it is.
 pub(super) fn comparable_form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
     let get = |name: &str| entity.get(name).cloned().unwrap_or(Value::Null);
     let config = match (get("config"), schema) {
@@ -113,7 +113,8 @@ fn string_set<'a>(entity: &'a Map<String, Value>, field: &str) -> Option<BTreeSe
     )
 }
 
-/// Kong Enterprise returns `{"before": {"access": […]}, "after": null}` for an ordering that only says `before`.
+/// Kong Enterprise returns `{"before": {"access": […]}, "after": null}` for an ordering that only
+/// says `before`.
 fn without_nulls(value: Value) -> Value {
     let Value::Object(map) = value else {
         return value;

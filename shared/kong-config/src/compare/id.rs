@@ -7,7 +7,8 @@ use crate::entry::Scope;
 /// The namespace from which Kong derives ids when a declarative configuration has none.
 const KONG_NAMESPACE: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);
 
-/// The id that a Kong without a database gives to a service, route or consumer with this name. `kind` is in the plural.
+/// The id that a Kong without a database gives to a service, route or consumer with this name.
+/// `kind` is in the plural.
 pub fn named_id(kind: &str, name: &str) -> String {
     Uuid::new_v5(
         &Uuid::new_v5(&KONG_NAMESPACE, kind.as_bytes()),
@@ -16,8 +17,9 @@ pub fn named_id(kind: &str, name: &str) -> String {
     .to_string()
 }
 
-/// The id that a Kong without a database gives to a plugin with this scope (ids of the objects). So an entity has the
-/// same id in every Kong, with and without a database. `is_taken`: ids that other entities have.
+/// The id that a Kong without a database gives to a plugin with this scope (ids of the objects). So
+/// an entity has the same id in every Kong, with and without a database. `is_taken`: ids that other
+/// entities have.
 pub fn derived_id(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) -> String {
     let namespace = Uuid::new_v5(&KONG_NAMESPACE, b"plugins");
     let id = |part: &Option<String>| part.clone().unwrap_or_default();
@@ -32,7 +34,8 @@ pub fn derived_id(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) 
         key = format!("{key}:{group}");
     }
     let mut id = Uuid::new_v5(&namespace, key.as_bytes());
-    // An entity keeps its id when a person moves it to another scope. Then its old scope needs another id.
+    // An entity keeps its id when a person moves it to another scope. Then its old scope needs
+    // another id.
     while is_taken(&id.to_string()) {
         id = Uuid::new_v5(&namespace, id.as_bytes());
     }

@@ -63,8 +63,8 @@ impl<'a> Entities<'a> {
     }
 }
 
-/// The ids of the objects that a plugin entity is limited to. Kong writes a reference as `{"id": "…"}`, a declarative
-/// configuration also as text.
+/// The ids of the objects that a plugin entity is limited to. Kong writes a reference as
+/// `{"id": "…"}`, a declarative configuration also as text.
 pub fn live_scope(row: &Map<String, Value>) -> Scope {
     Scope::from_fn(|part| {
         let reference = row.get(part.as_str())?;

@@ -21,7 +21,8 @@ use crate::scope::Index;
 /// The entries without problems, one for each scope.
 pub(super) struct ResolvedEntries<'a> {
     all: Vec<ResolvedEntry<'a>>,
-    /// Plugins with an entry whose scope is not certain. Their entities are not deleted: one of them could be meant.
+    /// Plugins with an entry whose scope is not certain. Their entities are not deleted: one of
+    /// them could be meant.
     unresolved_plugins: HashSet<&'a str>,
 }
 
@@ -209,7 +210,8 @@ fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
     EntryProblem::new(Code::CONFIG_ID_TAKEN, wanted.index, "id", message)
 }
 
-/// Rejects entries whose instance name another entity keeps or another entry wants. Kong allows each name once.
+/// Rejects entries whose instance name another entity keeps or another entry wants. Kong allows
+/// each name once.
 pub(super) fn check_instance_names<'a>(
     live: &Entities<'a>,
     mut matches: Matches<'a>,

@@ -1,5 +1,6 @@
 //! The first step of a comparison: validates one wanted entry, and resolves the names of its
-//! service, route, consumer and consumer group to ids. It reports all problems of the entry at once.
+//! service, route, consumer and consumer group to ids. It reports all problems of the entry at
+//! once.
 
 use kctl_shared::codes::Code;
 use uuid::Uuid;
@@ -160,8 +161,8 @@ fn check_tags(entry: &Entry, report: &mut ProblemCollector) {
     }
 }
 
-/// Kong rejects a plugin whose protocols exclude its route, or all routes of its service. Its validation endpoint does
-/// not check this, and a write only if the entity names protocols.
+/// Kong rejects a plugin whose protocols exclude its route, or all routes of its service. Its
+/// validation endpoint does not check this, and a write only if the entity names protocols.
 fn check_protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut ProblemCollector) {
     let Some(plugin_protocols) = &entry.protocols else {
         return;

@@ -3,11 +3,12 @@
 
 use super::problem::{FatalError, fail};
 
-/// Keys and values of all files together: about half a gigabyte in memory. Gateways with 100,000 routes have fewer.
+/// Keys and values of all files together: about half a gigabyte in memory. Gateways with 100,000
+/// routes have fewer.
 const MAX_VALUES: usize = 5_000_000;
 
-/// Copies of values through anchors, merge keys and shared configurations: 100,000 plugins that share ten values each.
-/// A few lines can ask for billions.
+/// Copies of values through anchors, merge keys and shared configurations: 100,000 plugins that
+/// share ten values each. A few lines can ask for billions.
 const MAX_COPIES: usize = 1_000_000;
 
 /// Text of this length takes as much memory as a value.

@@ -11,7 +11,8 @@ use super::node::{Key, Kind, Node};
 use super::problem::{DeckProblems, FIELD_INVALID};
 use super::scalar::{Meaning, interpret_scalar};
 
-/// Adds the values of a shared configuration that the plugin's own one lacks, at every depth. Lists are not joined.
+/// Adds the values of a shared configuration that the plugin's own one lacks, at every depth. Lists
+/// are not joined.
 pub(super) fn add_shared(own: &mut Vec<(Key, Node)>, shared: &[(Key, Node)]) {
     let index_by_key: BTreeMap<String, usize> = own
         .iter()
@@ -43,7 +44,8 @@ pub(super) struct Converter<'a, 'b> {
 }
 
 impl Converter<'_, '_> {
-    /// Returns the value and the lines of its children. The parser's depth limit bounds the recursion.
+    /// Returns the value and the lines of its children. The parser's depth limit bounds the
+    /// recursion.
     pub fn convert_value(&mut self, node: &Node) -> (Value, Vec<LineTree>) {
         match &node.kind {
             Kind::Text(text) => (Value::String(text.clone()), Vec::new()),

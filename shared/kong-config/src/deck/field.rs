@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use super::node::{Key, Kind, Node};
 use super::problem::{DeckProblems, FIELD_INVALID, FIELD_TYPE};
 
-/// Text as it is written; `None` for `null` and after a problem. A key without a value is a problem: the value may have
-/// been forgotten, or a variable is empty, and a plugin without its service would apply to every request.
+/// Text as it is written; `None` for `null` and after a problem. A key without a value is a
+/// problem: the value may have been forgotten, or a variable is empty, and a plugin without its
+/// service would apply to every request.
 pub(super) fn read_text(node: &Node, path: &str, problems: &mut DeckProblems) -> Option<String> {
     let written = node.scalar_text();
     if node.is_missing() || written == Some("") {

@@ -47,7 +47,8 @@ impl<'a> Header<'a> {
         }
     }
 
-    /// Without any version, the files are probably something else, and reading them as "no plugins" would be dangerous.
+    /// Without any version, the files are probably something else, and reading them as "no plugins"
+    /// would be dangerous.
     pub fn require_version(&self, problems: &mut DeckProblems) {
         if !self.has_version && problems.is_empty() {
             let at = FileLine { file: 0, line: 1 };
@@ -80,7 +81,8 @@ impl<'a> Header<'a> {
         {
             if name == "select_tags" {
                 let tags = field::read_texts(value, &path, problems);
-                // Kong would take such a tag for two, and a prune would reach the entities of others.
+                // Kong would take such a tag for two, and a prune would reach the entities of
+                // others.
                 if tags.iter().any(|tag| tag.contains([',', '/'])) {
                     let message = "a tag contains a comma or a slash";
                     problems.add(

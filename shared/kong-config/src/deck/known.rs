@@ -22,7 +22,8 @@ pub(super) fn name_field(kind: ScopeKind) -> &'static str {
     }
 }
 
-/// Entities that can be nested in others or contain others. Further lists in an entity are plain fields.
+/// Entities that can be nested in others or contain others. Further lists in an entity are plain
+/// fields.
 pub(super) const ENTITY_KINDS: [&str; 17] = [
     "plugins",
     "services",

@@ -2,7 +2,8 @@
 
 use super::problem::FileLine;
 
-/// A field with everything below it. Hundreds of thousands can be in memory, so there are no paths in here.
+/// A field with everything below it. Hundreds of thousands can be in memory, so there are no paths
+/// in here.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct LineTree {
     /// The key in a map; `None` in a list.
@@ -12,7 +13,8 @@ pub(super) struct LineTree {
 }
 
 impl LineTree {
-    /// The line of a path such as `config.paths[0].name` or `config.paths.0.name`, or of the nearest field around it.
+    /// The line of a path such as `config.paths[0].name` or `config.paths.0.name`, or of the
+    /// nearest field around it.
     pub fn find(&self, path: &str) -> FileLine {
         let path = path.strip_prefix('.').unwrap_or(path);
         self.find_child(path)

@@ -1,4 +1,5 @@
-//! Finds the plugins at the top of a file and under services, routes, consumers and consumer groups.
+//! Finds the plugins at the top of a file and under services, routes, consumers and consumer
+//! groups.
 //!
 //! All other entities are only counted, because kctl leaves them to decK.
 
@@ -44,7 +45,8 @@ impl<'a> Entities<'a> {
         }
 
         let correction = known::correct_typo(kind, &PLUGIN_HOLDERS);
-        // Plugins can bring entities of their own, so unknown lists are fine if they cannot hide anything.
+        // Plugins can bring entities of their own, so unknown lists are fine if they cannot hide
+        // anything.
         let is_entity_list =
             (list.is_list() || list.is_null()) && list.elements().iter().all(Node::is_map);
         if correction.is_none() && !kind.starts_with('_') && is_entity_list {

@@ -54,7 +54,8 @@ impl Node {
         }
     }
 
-    /// Text, numbers and booleans as they are written. An account number such as `0042` keeps its zeros.
+    /// Text, numbers and booleans as they are written. An account number such as `0042` keeps its
+    /// zeros.
     pub fn scalar_text(&self) -> Option<&str> {
         match &self.kind {
             Kind::Text(text) => Some(text),

@@ -25,7 +25,8 @@ struct SharedConfigRef {
     path: String,
 }
 
-/// Reads a plugin, with the line of each of its fields. After a problem the entry may lack the field.
+/// Reads a plugin, with the line of each of its fields. After a problem the entry may lack the
+/// field.
 pub(super) fn read(
     plugin: &PluginNode,
     header: &Header,
@@ -114,7 +115,8 @@ pub(super) fn read(
         entry.scope.set(parent.scope_kind, Some(parent.reference()));
     }
 
-    // Convert the configuration after the loop, because `config` and `_config` may come in either order.
+    // Convert the configuration after the loop, because `config` and `_config` may come in either
+    // order.
     let own_config = own_config.unwrap_or_default();
     let merged =
         shared.and_then(|shared| merge_shared_config(own_config, shared, header, budget, problems));

@@ -23,7 +23,8 @@ pub const TAG_INVALID: Code = Code::CONFIG_TAG_INVALID;
 /// decK knows the field, kctl does not support it.
 pub const UNSUPPORTED: Code = Code::CONFIG_UNSUPPORTED;
 
-/// Reported at most. A file that is not a decK file at all could otherwise have a problem in every line.
+/// Reported at most. A file that is not a decK file at all could otherwise have a problem in every
+/// line.
 const MAX_PROBLEMS: usize = 100;
 
 /// A position in one of the files.
@@ -48,7 +49,8 @@ impl fmt::Display for FilePosition {
     }
 }
 
-/// One thing that the user has to correct. Messages never quote values of a configuration, which may be secrets.
+/// One thing that the user has to correct. Messages never quote values of a configuration, which
+/// may be secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{place}: {message}")]
 pub struct DeckProblem {
@@ -148,7 +150,8 @@ impl<'a> DeckProblems<'a> {
         );
     }
 
-    /// Ignores later problems of lines whose value is unknown, because they would only be consequences.
+    /// Ignores later problems of lines whose value is unknown, because they would only be
+    /// consequences.
     pub fn mute(&mut self, lines: Vec<FileLine>) {
         self.muted_lines.extend(lines);
     }

@@ -1,6 +1,7 @@
 //! What a value without quotes means: text, a number, a boolean or null.
 //!
-//! decK and Kong follow YAML 1.1, where `no` is false and `0755` is octal. A value is ambiguous if the two disagree.
+//! decK and Kong follow YAML 1.1, where `no` is false and `0755` is octal. A value is ambiguous if
+//! the two disagree.
 
 use serde_json::{Number, Value};
 
@@ -88,7 +89,8 @@ fn apply_sign(integer: u64, negative: bool) -> Option<Number> {
     }
 }
 
-/// Whether text can stand without quotes as far as its type goes: no reader of YAML takes it for anything else.
+/// Whether text can stand without quotes as far as its type goes: no reader of YAML takes it for
+/// anything else.
 pub(super) fn is_surely_text(text: &str) -> bool {
     let without_underscores = text.replace('_', "");
     let keywords = ["yes", "no", "on", "off", "true", "false", "null", "<<"];

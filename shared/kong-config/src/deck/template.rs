@@ -1,7 +1,7 @@
 //! Evaluates `${{ … }}` in the text of a file, before YAML is parsed, as decK does.
 //!
-//! Expressions in comment lines stay as they are. A value may have several lines, so [`ExpandedText`] remembers which line of
-//! the file each line of the result came from.
+//! Expressions in comment lines stay as they are. A value may have several lines, so
+//! [`ExpandedText`] remembers which line of the file each line of the result came from.
 
 mod expression;
 
@@ -15,7 +15,8 @@ pub(super) type Env<'a> = dyn Fn(&str) -> Option<String> + 'a;
 const OPEN: &str = "${{";
 const CLOSE: &str = "}}";
 
-/// Values longer than this in total are rejected: a variable holds at most 128 KiB, but a file can repeat it.
+/// Values longer than this in total are rejected: a variable holds at most 128 KiB, but a file can
+/// repeat it.
 const MAX_INSERTED: usize = 16 << 20;
 
 /// Stands for a value that is unknown. It is valid wherever YAML allows a value.

@@ -135,7 +135,8 @@ fn write_list(out: &mut String, indent: usize, elements: &[Value]) {
     }
 }
 
-/// Writes a value without children, and the line end. `indent` is that of the key or dash before it.
+/// Writes a value without children, and the line end. `indent` is that of the key or dash before
+/// it.
 fn write_scalar(out: &mut String, indent: usize, value: &Value) {
     *out += &match value {
         Value::String(text) => format_block_scalar(text, indent + 2)

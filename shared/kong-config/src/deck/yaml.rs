@@ -31,7 +31,8 @@ pub(crate) fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
     Parser::new_from_str_with_options(text, options)
 }
 
-/// Reads the first document of a file; further ones are an error. `None` after a problem that leaves nothing to read.
+/// Reads the first document of a file; further ones are an error. `None` after a problem that
+/// leaves nothing to read.
 pub(super) fn parse(
     file: u32,
     text: &ExpandedText,

@@ -1,6 +1,7 @@
 //! Reads YAML and JSON like Kong, and remembers where each value stands in the text.
 //!
-//! Kong uses the first document and the last of two equal keys. A merge key (`<<`) never overrides a value.
+//! Kong uses the first document and the last of two equal keys. A merge key (`<<`) never overrides
+//! a value.
 
 use std::ops::Range;
 
@@ -100,8 +101,8 @@ impl<'a> Document<'a> {
             .rfind(|[key, _]| self.text[key.range.clone()].trim_matches(['"', '\'']) == name)
     }
 
-    /// The layout of the entity at `path`. If the entity comes from an alias or merge key, it has no
-    /// text of its own, and the error is the place that refers to it.
+    /// The layout of the entity at `path`. If the entity comes from an alias or merge key, it has
+    /// no text of its own, and the error is the place that refers to it.
     pub fn entity(&self, path: &[(String, usize)]) -> Result<&Layout, &Layout> {
         path.iter().try_fold(&self.layout, |map, (kind, position)| {
             let [_, list] = self.field(map, kind).ok_or(map)?;

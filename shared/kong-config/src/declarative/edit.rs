@@ -35,7 +35,8 @@ pub struct Edit {
     pub created: BTreeSet<String>,
     /// Ids of configurations to delete.
     pub delete: BTreeSet<String>,
-    /// By id: the plugins of configurations that are deleted only if kctl wrote them, because the plugin is being removed.
+    /// By id: the plugins of configurations that are deleted only if kctl wrote them, because the
+    /// plugin is being removed.
     pub withdraw: BTreeMap<String, String>,
     /// By plugin: the schemas of the running releases, which the entries in `put` are fitted to.
     pub schemas: BTreeMap<String, Schema>,
@@ -82,7 +83,8 @@ impl Edit {
         })
     }
 
-    /// The differences between the edited file and the running Kong that this edit does not ask for.
+    /// The differences between the edited file and the running Kong that this edit does not ask
+    /// for.
     pub fn drop_planned_differences(&self, mut differences: Vec<Difference>) -> Vec<Difference> {
         let edited_ids: BTreeSet<_> = self
             .put
@@ -195,7 +197,8 @@ impl Edit {
     }
 }
 
-/// The text with the entries in `ids` fitted to `schemas`, which are those of the releases that Kong loads next.
+/// The text with the entries in `ids` fitted to `schemas`, which are those of the releases that
+/// Kong loads next.
 ///
 /// # Errors
 /// As [`Edit::apply`].
@@ -309,7 +312,8 @@ fn finish_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
     if let Some(schema) = schema {
         fit_row(schema, &mut row);
     }
-    // The tags come last, because a text block there would take in the comments and blank lines that follow.
+    // The tags come last, because a text block there would take in the comments and blank lines
+    // that follow.
     let tags = row.shift_remove_entry("tags");
     row.extend(tags);
     row.into()
@@ -349,7 +353,8 @@ fn add_rows(document: &Document, lists: &[(&Path, &Vec<Value>)], side: Side) -> 
     patch_and_verify(document, patches, &expected)
 }
 
-/// The patched text, if Kong reads exactly `expected` from it. Every change of a file passes this check.
+/// The patched text, if Kong reads exactly `expected` from it. Every change of a file passes this
+/// check.
 fn patch_and_verify(document: &Document, patches: Vec<Patch>, expected: &Value) -> Option<String> {
     let is_json = |text: &str| serde_json::from_str::<IgnoredAny>(text).is_ok();
     let text = document.apply_patches(patches)?;

@@ -22,12 +22,14 @@ pub struct Entity<'a> {
     /// The name of its list, such as `routes`.
     pub kind: &'a str,
     pub fields: &'a Map<String, Value>,
-    /// The id in the file, or the one that Kong derives. `None`: it may be another one after each load.
+    /// The id in the file, or the one that Kong derives. `None`: it may be another one after each
+    /// load.
     pub id: Option<String>,
     pub(super) path: Path,
     /// The position of the entity that it is nested in.
     pub(super) nested_in: Option<usize>,
-    /// By field, such as `service`: the positions of the entities that it is nested in or refers to.
+    /// By field, such as `service`: the positions of the entities that it is nested in or refers
+    /// to.
     pub(super) parents: BTreeMap<&'a str, usize>,
 }
 
@@ -149,7 +151,8 @@ impl<'a> Entities<'a> {
         }
     }
 
-    /// Appends an entity, and indexes it under every text that can refer to it. Returns its position.
+    /// Appends an entity, and indexes it under every text that can refer to it. Returns its
+    /// position.
     fn insert(&mut self, entity: Entity<'a>) -> usize {
         let position = self.all.len();
         let references = [

@@ -9,7 +9,8 @@ type Fields = Map<String, Value>;
 
 const DEFAULT_TARGET_PORT: u16 = 8000;
 
-/// Gives `written` the form in which Kong stores it. `loaded` is the entity that it is compared with.
+/// Gives `written` the form in which Kong stores it. `loaded` is the entity that it is compared
+/// with.
 pub(super) fn expand(kind: &str, written: &mut Fields, loaded: &Fields, old_format: bool) {
     let stored = match kind {
         "services" => written

@@ -1,6 +1,8 @@
-//! Replaces, removes and adds entries of lists `plugins` in the text of a file. All other bytes stay as they are.
+//! Replaces, removes and adds entries of lists `plugins` in the text of a file. All other bytes
+//! stay as they are.
 //!
-//! The result is only a proposal: [`super::edit`] reads it again and compares it with what it should mean.
+//! The result is only a proposal: [`super::edit`] reads it again and compares it with what it
+//! should mean.
 //!
 //! YAML has two styles of lists. A *block* list has a dash before each row, and is patched in whole
 //! lines. A *flow* list has brackets and commas, like JSON. All positions are byte offsets.
@@ -233,7 +235,8 @@ impl Document<'_> {
         ])
     }
 
-    /// Appends items to a flow list or map. Each gets its own line if the first existing item has one.
+    /// Appends items to a flow list or map. Each gets its own line if the first existing item has
+    /// one.
     fn append_to_flow(&self, collection: &Layout, items: &[String]) -> Option<Patch> {
         let first = collection.children.first()?.range.start;
         let indent = &self.text[self.line_start(first)..first];

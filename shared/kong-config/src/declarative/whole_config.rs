@@ -1,7 +1,8 @@
 //! Preserves configured values in a declarative file while the plugin's release lacks their fields.
 //!
-//! Kong rejects a file with an unknown field, but skips `_ignore`. With the values there, the agent can change release and
-//! configuration in one reload, in both directions, without the control plane.
+//! Kong rejects a file with an unknown field, but skips `_ignore`. With the values there, the agent
+//! can change release and configuration in one reload, in both directions, without the control
+//! plane.
 
 use serde_json::{Map, Value, json};
 

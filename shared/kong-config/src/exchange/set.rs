@@ -1,8 +1,9 @@
-//! The configurations that kctl manages in a group, and which entities in Kong are therefore its own.
+//! The configurations that kctl manages in a group, and which entities in Kong are therefore its
+//! own.
 //!
 //! kctl owns an entity by its id. Kong may have changed since the set was stored, so every
-//! comparison starts with [`ConfigSet::align_with_kong`]. It follows renamed services, routes and consumers
-//! (*objects*), and disowns planned ids that another tool has used first.
+//! comparison starts with [`ConfigSet::align_with_kong`]. It follows renamed services, routes and
+//! consumers (*objects*), and disowns planned ids that another tool has used first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -25,14 +26,15 @@ pub struct ConfigSet {
     pub entries: Vec<Entry>,
     /// Ids that kctl manages in Kong: those of the entries, and those of entities to delete.
     pub owned: BTreeSet<String>,
-    /// Ids of the entities that differ from the last revision that Kong had. An agent writes only these, unless it restores
-    /// what others changed.
+    /// Ids of the entities that differ from the last revision that Kong had. An agent writes only
+    /// these, unless it restores what others changed.
     #[serde(default)]
     pub changed: BTreeSet<String>,
     /// Ids that kctl still has to create, for scopes that were free when it planned that.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub created: BTreeSet<String>,
-    /// The entities that Kong had before kctl managed them, by id, as they were then. An undo restores them.
+    /// The entities that Kong had before kctl managed them, by id, as they were then. An undo
+    /// restores them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adopted: BTreeMap<String, Entry>,
     /// What the names in the entries meant when they were stored.
@@ -65,13 +67,15 @@ impl ConfigSet {
         self.parents.retain(|id, _| self.owned.contains(id));
     }
 
-    /// The set as it applies to this Kong now. Every comparison starts with it, so that no write reaches an entity of others.
+    /// The set as it applies to this Kong now. Every comparison starts with it, so that no write
+    /// reaches an entity of others.
     pub fn align_with_kong(&self, kong: &KongSnapshot) -> Self {
         let mut set = self.clone();
         let index = Index::new(&kong.objects);
         follow_renames(&mut set.entries, &self.parents, kong, &index);
 
-        // Ids are derived from the scope, so an entity that others created since the plan can have the planned id.
+        // Ids are derived from the scope, so an entity that others created since the plan can have
+        // the planned id.
         for row in kong
             .rows
             .iter()
@@ -105,8 +109,8 @@ impl ConfigSet {
             .is_some_and(|id| self.adopted.contains_key(id) && !self.created.contains(id))
     }
 
-    /// The edit that gives a declarative file this set, without the plugins in `except`. Entries whose id is not usable stay as
-    /// the file has them.
+    /// The edit that gives a declarative file this set, without the plugins in `except`. Entries
+    /// whose id is not usable stay as the file has them.
     pub fn build_edit(
         &self,
         kong: &KongSnapshot,

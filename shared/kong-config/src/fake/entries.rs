@@ -35,8 +35,8 @@ pub(crate) fn objects() -> Objects {
     }
 }
 
-/// Entries without conflicts among themselves. Some have ids and instance names, which come from small pools, so that
-/// two sets of entries exchange them.
+/// Entries without conflicts among themselves. Some have ids and instance names, which come from
+/// small pools, so that two sets of entries exchange them.
 pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<Entry>> {
     let entry = proptest::strategy::Union::new(
         schemas

@@ -1,5 +1,5 @@
-//! Tests the order of writes. An expectation such as `"a- b=n c="` reads: delete `a`, write `b` with
-//! the instance name `n`, then write `c` without an instance name.
+//! Tests the order of writes. An expectation such as `"a- b=n c="` reads: delete `a`, write `b`
+//! with the instance name `n`, then write `c` without an instance name.
 
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! Old names of fields, which Kong calls shorthand fields.
 //!
-//! Kong translates them with functions, which the schema's answer leaves out. Where the value goes follows from, in this
-//! order: `deprecation.replaced_with` (since 3.9), the deprecation message, `translate_backwards` (3.6 to 3.8), and for
-//! the oldest names the tables below.
+//! Kong translates them with functions, which the schema's answer leaves out. Where the value goes
+//! follows from, in this order: `deprecation.replaced_with` (since 3.9), the deprecation message,
+//! `translate_backwards` (3.6 to 3.8), and for the oldest names the tables below.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,9 @@ pub enum AliasTarget {
     Unknown,
 }
 
-/// Ends of old names and what replaced them: `session_cookie_lifetime` is `session_rolling_timeout` today. From
-/// `session` and Enterprise's `openid-connect` and `saml`; the first two from `acl` and others of Kong 2.8.
+/// Ends of old names and what replaced them: `session_cookie_lifetime` is `session_rolling_timeout`
+/// today. From `session` and Enterprise's `openid-connect` and `saml`; the first two from `acl` and
+/// others of Kong 2.8.
 const RENAMED_SUFFIXES: [(&str, &str); 13] = [
     ("whitelist", "allow"),
     ("blacklist", "deny"),
@@ -122,8 +123,8 @@ fn find_new_paths(name: &str, definition: &Value, record: &Record) -> Vec<Vec<St
     paths
 }
 
-/// `"host:port"` as a record. Enterprise's `redis.sentinel_addresses` and `redis.cluster_addresses` became lists of
-/// records; one names the first field `host`, the other `ip`.
+/// `"host:port"` as a record. Enterprise's `redis.sentinel_addresses` and `redis.cluster_addresses`
+/// became lists of records; one names the first field `host`, the other `ip`.
 fn split_address(value: &Value, record: &Record) -> Value {
     let parts = value.as_str().and_then(|text| text.rsplit_once(':'));
     let host = ["host", "ip"]
@@ -152,8 +153,8 @@ fn parse_path(value: Option<&Value>) -> Option<Vec<String>> {
         .filter(|path| !path.is_empty())
 }
 
-/// The fields of `record` that a message like "config.endpoint is deprecated, please use config.traces_endpoint
-/// instead" recommends.
+/// The fields of `record` that a message like "config.endpoint is deprecated, please use
+/// config.traces_endpoint instead" recommends.
 fn find_paths_in_message(message: &str, record: &Record) -> Vec<Vec<String>> {
     let Some((_, advice)) = message.split_once(" use ") else {
         return Vec::new();
@@ -165,7 +166,8 @@ fn find_paths_in_message(message: &str, record: &Record) -> Vec<Vec<String>> {
             .split('.')
             .map(str::to_owned)
             .collect();
-        // The message names the field from `config` on, the alias can belong to a record further down.
+        // The message names the field from `config` on, the alias can belong to a record further
+        // down.
         (0..path.len())
             .map(|start| &path[start..])
             .find(|path| record.field_at(path).is_some())

@@ -1,4 +1,5 @@
-//! Edits of declarative files. The results are read with libyaml, on which Kong's reader is built too.
+//! Edits of declarative files. The results are read with libyaml, on which Kong's reader is built
+//! too.
 //!
 //! Comments in the test files say `# kept`; every one of them must survive an edit.
 
@@ -259,7 +260,8 @@ fn indented(text: &str, indent: usize) -> String {
         .collect()
 }
 
-/// A file with plugins at the top (`g0`, …), on a service (`s0`), a route (`r0`) and a consumer (`c0`).
+/// A file with plugins at the top (`g0`, …), on a service (`s0`), a route (`r0`) and a consumer
+/// (`c0`).
 fn any_file() -> impl Strategy<Value = String> {
     let parts = (
         any_plugin_list("g", 0),

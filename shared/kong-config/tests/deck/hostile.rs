@@ -8,7 +8,8 @@ use proptest::prelude::*;
 
 use super::{cases, env};
 
-/// Far more than any of these needs on a busy machine, and far less than a reader takes that repeats its work.
+/// Far more than any of these needs on a busy machine, and far less than a reader takes that
+/// repeats its work.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 fn read_within_time_limit(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {

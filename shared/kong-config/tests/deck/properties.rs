@@ -11,7 +11,8 @@ use serde_json::{Map, Value, json};
 
 use super::cases;
 
-/// Text that is hard to write: look-alikes of other types, YAML's syntax, blanks, lines and special characters.
+/// Text that is hard to write: look-alikes of other types, YAML's syntax, blanks, lines and special
+/// characters.
 fn any_text() -> impl Strategy<Value = String> {
     let pieces = vec(
         prop_oneof![

@@ -62,7 +62,8 @@ upstreams:
 - {name: billing.internal, targets: [{target: "10.0.0.1:80"}]}
 "#;
 
-/// The scope of each entry, abbreviated: `s=billing c=ana` is service `billing` with consumer `ana`.
+/// The scope of each entry, abbreviated: `s=billing c=ana` is service `billing` with consumer
+/// `ana`.
 fn scopes(file: &DeckContents) -> Vec<String> {
     let scope = |scope: &Scope| {
         let fields = [

@@ -22,16 +22,18 @@ use serde::{Deserialize, Serialize};
 use super::signer::Signer;
 use super::{invalid, parse, parse_pem, validity, verify};
 
-/// How long the certificate of a member or an agent is valid. It is renewed after half of that time.
+/// How long the certificate of a member or an agent is valid. It is renewed after half of that
+/// time.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// How long an authority is valid.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Certificates are valid from this long ago on, because clocks differ.
 const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
-/// Most former authorities whose clients still accept the present one. Verifiers limit the length of a chain.
+/// Most former authorities whose clients still accept the present one. Verifiers limit the length
+/// of a chain.
 const MAX_PREDECESSORS: usize = 4;
-/// A name that is in the certificate of every member, and in no other one. So a client knows a member even if it reaches it under
-/// an address that the member does not know.
+/// A name that is in the certificate of every member, and in no other one. So a client knows a
+/// member even if it reaches it under an address that the member does not know.
 pub const MEMBER_DNS_NAME: &str = "member.kctl.internal";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +42,8 @@ pub struct Authority {
     pub certificate: String,
     /// The cross-signing chain as PEM; empty for the first authority. It has, in this order: this
     /// authority signed by its predecessor, the predecessor's own `cross`, and the predecessor's
-    /// certificate. With it, clients accept this authority if they know a former one, or only its hash.
+    /// certificate. With it, clients accept this authority if they know a former one, or only its
+    /// hash.
     pub cross: String,
     /// PEM.
     pub key: String,
@@ -110,7 +113,8 @@ impl Authority {
         )
     }
 
-    /// Validates an authority that the operator provides. `certificate` is its own, followed by those up to the root.
+    /// Validates an authority that the operator provides. `certificate` is its own, followed by
+    /// those up to the root.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`, with the reason.
@@ -125,7 +129,8 @@ impl Authority {
             check_usable(&certificate)?;
         }
 
-        // Verifying a test certificate finds all other problems, such as name constraints that no client understands.
+        // Verifying a test certificate finds all other problems, such as name constraints that no
+        // client understands.
         let test_chain = authority.issue_test_chain(&[])?;
         for anchor in parse_pem(&authority.certificate)? {
             verify::chain(&test_chain, anchor).map_err(|error| {
@@ -136,7 +141,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Checks that the clients of this authority accept `next` too. They may know only the last of its certificates.
+    /// Checks that the clients of this authority accept `next` too. They may know only the last of
+    /// its certificates.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
@@ -188,7 +194,8 @@ impl Authority {
         )
     }
 
-    /// Issues a member's certificate whose key is thrown away, to see whether clients would accept it.
+    /// Issues a member's certificate whose key is thrown away, to see whether clients would accept
+    /// it.
     fn issue_test_chain(&self, hosts: &[&str]) -> Result<Vec<CertificateDer<'static>>, Fault> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid)?;
         parse_pem(&self.certify(
@@ -213,8 +220,9 @@ impl Authority {
         Ok(hosts)
     }
 
-    /// Issues a certificate for the key of `request`, and returns it as PEM with the certificates up to the root. `hosts`: names and
-    /// IP addresses of a member. It omits hosts that the name constraints forbid, because clients would reject the certificate.
+    /// Issues a certificate for the key of `request`, and returns it as PEM with the certificates
+    /// up to the root. `hosts`: names and IP addresses of a member. It omits hosts that the name
+    /// constraints forbid, because clients would reject the certificate.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.

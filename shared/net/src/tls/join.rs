@@ -31,7 +31,8 @@ pub fn set_join_token(text: &str) {
     let _ = STARTUP_TOKEN.set(text.to_owned());
 }
 
-/// The token with which this machine joins: the one that the process was started with, or that of its configuration.
+/// The token with which this machine joins: the one that the process was started with, or that of
+/// its configuration.
 ///
 /// # Errors
 /// `TOKEN_MISTYPED`.
@@ -45,8 +46,8 @@ pub fn join_token(configured: Option<&str>) -> Result<Option<Token>, Fault> {
         .transpose()
 }
 
-/// Makes a key and asks the members that the token names for its certificate, until one answers. `hosts`: names and addresses of a
-/// member. `nonce`: that of an agent.
+/// Makes a key and asks the members that the token names for its certificate, until one answers.
+/// `hosts`: names and addresses of a member. `nonce`: that of an agent.
 ///
 /// # Errors
 /// Why the control plane refuses the token.

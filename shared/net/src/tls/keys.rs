@@ -1,7 +1,7 @@
 //! Runs TLS handshakes, as a client or as a member.
 //!
-//! [`Keys`] holds the rustls configurations that were built from a process's [`Material`]. A renewal
-//! replaces them for new connections; open connections are not affected.
+//! [`Keys`] holds the rustls configurations that were built from a process's [`Material`]. A
+//! renewal replaces them for new connections; open connections are not affected.
 
 use std::fmt;
 use std::io;
@@ -69,7 +69,8 @@ impl LoadedKeys {
             pins: material.pins.clone(),
             algorithms,
         };
-        // Given the choice, rustls takes P-384, which costs more than all the rest of a connection. Members accept it from others.
+        // Given the choice, rustls takes P-384, which costs more than all the rest of a connection.
+        // Members accept it from others.
         let mut client_provider = CryptoProvider::clone(&provider);
         client_provider
             .kx_groups
@@ -110,7 +111,8 @@ impl LoadedKeys {
             .with_client_cert_verifier(Arc::new(verifier))
             .with_single_cert(chain.clone(), key()?)
             .map_err(invalid)?;
-        // Agents open several connections. With a ticket, the later ones take half of the work, and the member stores nothing.
+        // Agents open several connections. With a ticket, the later ones take half of the work, and
+        // the member stores nothing.
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
 
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
@@ -151,7 +153,8 @@ impl Keys {
             .clone()
     }
 
-    /// New connections use `material` from now on. If it is the present one, session tickets stay valid.
+    /// New connections use `material` from now on. If it is the present one, session tickets stay
+    /// valid.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`; nothing changes then.
@@ -196,7 +199,8 @@ impl Keys {
         })
     }
 
-    /// The validity period of the authority that expires first, among those above this process's certificate.
+    /// The validity period of the authority that expires first, among those above this process's
+    /// certificate.
     pub fn authority_validity(&self) -> Option<Validity> {
         self.loaded().authority
     }
@@ -215,12 +219,14 @@ impl Keys {
         self.loaded().material.clone()
     }
 
-    /// The [`fingerprint`] of the authority that issued this process's certificate; `None` without one.
+    /// The [`fingerprint`] of the authority that issued this process's certificate; `None` without
+    /// one.
     pub fn issuer(&self) -> Option<Digest> {
         fingerprint(&self.loaded().material.chain).ok()
     }
 
-    /// Whether this process's certificate should be renewed: half of its time is over, or it is from the future.
+    /// Whether this process's certificate should be renewed: half of its time is over, or it is
+    /// from the future.
     pub fn needs_renewal(&self) -> bool {
         let Some(validity) = self.loaded().validity else {
             return false;
@@ -232,8 +238,8 @@ impl Keys {
     /// Encrypts a connection to the member at `host`.
     ///
     /// # Errors
-    /// The source of the error is a [`Fault`]: `CERTIFICATE_EXPIRED`, `CERTIFICATE_NOT_YET_VALID`, `CERTIFICATE_FOREIGN`,
-    /// `NOT_ENCRYPTED`, …
+    /// The source of the error is a [`Fault`]: `CERTIFICATE_EXPIRED`, `CERTIFICATE_NOT_YET_VALID`,
+    /// `CERTIFICATE_FOREIGN`, `NOT_ENCRYPTED`, …
     pub async fn connect(&self, host: &str, io: Io, alpn: Alpn) -> io::Result<Io> {
         let host = host
             .strip_prefix('[')
@@ -251,10 +257,12 @@ impl Keys {
         ))
     }
 
-    /// Encrypts a connection that a client opened. The second value is the client's certificate, if it shows one.
+    /// Encrypts a connection that a client opened. The second value is the client's certificate, if
+    /// it shows one.
     ///
     /// # Errors
-    /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
+    /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's
+    /// certificate.
     pub async fn accept(&self, io: Io, alpn: Alpn) -> io::Result<(Io, Option<CertificateStatus>)> {
         let loaded = self.loaded();
         let mut config = loaded

@@ -22,7 +22,8 @@ pub struct Material {
     pub key: String,
     /// Authorities that issue the certificates of others.
     pub trusted: String,
-    /// Members speak TLS even if their addresses start with `http://`: the cluster was encrypted after it was created.
+    /// Members speak TLS even if their addresses start with `http://`: the cluster was encrypted
+    /// after it was created.
     pub always: bool,
     /// gRPC URLs of the members that a join token named.
     pub members: Vec<String>,
@@ -54,7 +55,8 @@ impl Material {
         }
     }
 
-    /// Reads what an operator provides, all PEM: this process's certificate with those up to the root, its key, and the trusted authorities.
+    /// Reads what an operator provides, all PEM: this process's certificate with those up to the
+    /// root, its key, and the trusted authorities.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
@@ -86,7 +88,8 @@ impl Material {
             .collect()
     }
 
-    /// Writes a file that only its owner can read. It has the key and the certificate, so that they always fit together.
+    /// Writes a file that only its owner can read. It has the key and the certificate, so that they
+    /// always fit together.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.

@@ -18,15 +18,16 @@ use super::{invalid, parse, parse_holder, validity};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedCertificate {
     pub holder: Holder,
-    /// The [`super::fingerprint`] of its chain. The client chooses the chain, so this shows the progress of a rotation and grants
-    /// nothing.
+    /// The [`super::fingerprint`] of its chain. The client chooses the chain, so this shows the
+    /// progress of a rotation and grants nothing.
     pub authority: Digest,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CertificateStatus {
     Valid(VerifiedCertificate),
-    /// It was valid until `at`. It is good for its own renewal at most; `fault` rejects everything else.
+    /// It was valid until `at`. It is good for its own renewal at most; `fault` rejects everything
+    /// else.
     Expired {
         shown: VerifiedCertificate,
         at: Timestamp,

@@ -1,7 +1,8 @@
 //! Signs certificates with the key of an authority that other tools may have made.
 //!
-//! rcgen reads only keys in PKCS #8, and keeps one value for each attribute of the issuer's name, which breaks names such as
-//! `DC=example, DC=com`. So rustls reads the key, and the name is copied byte for byte.
+//! rcgen reads only keys in PKCS #8, and keeps one value for each attribute of the issuer's name,
+//! which breaks names such as `DC=example, DC=com`. So rustls reads the key, and the name is copied
+//! byte for byte.
 
 use kctl_shared::fault::Fault;
 use rcgen::{
@@ -102,7 +103,8 @@ impl Signer {
             .signed_by(key, &Issuer::new(issuer_params, Unsigned(self)))
             .map_err(invalid)?;
 
-        // A certificate is a sequence of the signed fields, the signature's algorithm and the signature.
+        // A certificate is a sequence of the signed fields, the signature's algorithm and the
+        // signature.
         let parts = split_der_sequence(draft.der())?;
         let mut to_be_signed = split_der_sequence(&parts[0])?;
         to_be_signed[ISSUER_FIELD].clone_from(&self.name);

@@ -51,7 +51,8 @@ impl Token {
         hex::encode(self.id)
     }
 
-    /// What the control plane stores in place of the secret. The secret is random, so one round of hashing is enough.
+    /// What the control plane stores in place of the secret. The secret is random, so one round of
+    /// hashing is enough.
     pub fn hash(&self) -> Digest {
         Digest::of(&self.secret)
     }

@@ -23,7 +23,8 @@ pub(super) fn of_authorities(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<Validity> {
-    // The newest trusted ones first: the chain also has a copy of the present authority that a former one certified.
+    // The newest trusted ones first: the chain also has a copy of the present authority that a
+    // former one certified.
     let authorities: Vec<_> = trusted
         .iter()
         .rev()

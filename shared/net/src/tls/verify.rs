@@ -1,4 +1,5 @@
-//! The certificate verifiers that rustls calls during a handshake: one for clients, one for members.
+//! The certificate verifiers that rustls calls during a handshake: one for clients, one for
+//! members.
 
 use std::sync::Arc;
 
@@ -40,8 +41,8 @@ macro_rules! check_signatures {
     };
 }
 
-/// A client's check of a member: it has a certificate of a trusted authority, for the address that was dialled or for members in
-/// general.
+/// A client's check of a member: it has a certificate of a trusted authority, for the address that
+/// was dialled or for members in general.
 #[derive(Debug)]
 pub(super) struct MemberVerifier {
     pub roots: Arc<RootCertStore>,
@@ -105,7 +106,8 @@ pub(super) fn chain(chain: &[CertificateDer<'_>], anchor: CertificateDer<'_>) ->
 /// rejected client gets a proper error.
 #[derive(Debug)]
 pub(super) struct KeyOwnershipVerifier {
-    /// Names of the trusted authorities. Browsers ask their user for a certificate only if they have one of these.
+    /// Names of the trusted authorities. Browsers ask their user for a certificate only if they
+    /// have one of these.
     pub hints: Vec<DistinguishedName>,
     pub algorithms: WebPkiSupportedAlgorithms,
 }

@@ -1,7 +1,8 @@
 //! Detects extra modules that would *shadow* one of Kong's: Lua would load the plugin's copy for
 //! all code in that Kong. This is an error unless the user allows it.
 //!
-//! `kongs` are the Kongs that will load the plugin. If none is known, only the modules that every Kong in use has are Kong's.
+//! `kongs` are the Kongs that will load the plugin. If none is known, only the modules that every
+//! Kong in use has are Kong's.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

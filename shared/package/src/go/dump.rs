@@ -1,4 +1,5 @@
-//! What an executable of go-pdk prints for `-dump`: the name, version, priority, phases and schema of its plugin.
+//! What an executable of go-pdk prints for `-dump`: the name, version, priority, phases and schema
+//! of its plugin.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -51,7 +52,8 @@ impl Dump {
         Ok(Self(json))
     }
 
-    /// Runs `executable -dump` with only these variables, and never as root: root runs it as `user`, or else as `nobody`.
+    /// Runs `executable -dump` with only these variables, and never as root: root runs it as
+    /// `user`, or else as `nobody`.
     ///
     /// # Errors
     /// What went wrong, as a sentence without its subject.
@@ -93,7 +95,8 @@ impl Dump {
         }
     }
 
-    /// The description of the plugin, with the keys `Name`, `Version`, `Priority`, `Phases` and `Schema`.
+    /// The description of the plugin, with the keys `Name`, `Version`, `Priority`, `Phases` and
+    /// `Schema`.
     pub fn plugin(&self) -> &Value {
         &self.0["Plugins"][0]
     }

@@ -24,7 +24,8 @@ use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_UNPACKED};
 use crate::tree::{Body, Node, Tree};
 use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, Package, path};
 
-/// Every executable of go-pdk has the name of this flag. Other programs of a directory are never run.
+/// Every executable of go-pdk has the name of this flag. Other programs of a directory are never
+/// run.
 const GO_PDK_MARKER: &[u8] = b"kong-prefix";
 /// Words that the name of a file may have after that of its plugin, besides a version.
 const PLATFORM_WORDS: [&str; 6] = ["linux", "amd64", "x86", "64", "arm64", "aarch64"];
@@ -39,12 +40,13 @@ struct GoFiles {
     entry_count: usize,
 }
 
-/// Packs the plugin in Go at `path`; `None` if nothing there looks like one. Runs the executable for this machine with `-dump`,
-/// unless the source has that output as a file.
+/// Packs the plugin in Go at `path`; `None` if nothing there looks like one. Runs the executable
+/// for this machine with `-dump`, unless the source has that output as a file.
 ///
 /// # Errors
-/// `NO_PLUGIN_FOUND` for sources and for other programs, `ARCHITECTURE_MISSING`, `MULTIPLE_PLUGINS`, `PLUGIN_TWICE`,
-/// `NAME_MISMATCH`, `ARCHIVE_TOO_LARGE`, and those of an invalid name.
+/// `NO_PLUGIN_FOUND` for sources and for other programs, `ARCHITECTURE_MISSING`,
+/// `MULTIPLE_PLUGINS`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `ARCHIVE_TOO_LARGE`, and those of an
+/// invalid name.
 pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>, Fault> {
     let mut go_files = GoFiles::read(path)?;
     let dump = go_files.take_file(DUMP_FILE);
@@ -286,7 +288,8 @@ fn build_hint(name: &str) -> String {
     )
 }
 
-/// The name of a file without the version and the platform at its end, as in `my-auth_1.2.0_linux_amd64`.
+/// The name of a file without the version and the platform at its end, as in
+/// `my-auth_1.2.0_linux_amd64`.
 pub(super) fn stem(path: &str) -> &str {
     let name = path::file_name(path);
     let cut = name

@@ -1,6 +1,7 @@
-//! Finds every plugin in a tree: those that rockspecs list, each `kong/plugins/NAME`, and *bare* folders, which have a
-//! handler.lua outside any `kong/plugins`. A tree may mix these layouts. Where a rockspec lists a handler, it decides
-//! the plugin's name and which of several copies counts, as it does for LuaRocks.
+//! Finds every plugin in a tree: those that rockspecs list, each `kong/plugins/NAME`, and *bare*
+//! folders, which have a handler.lua outside any `kong/plugins`. A tree may mix these layouts.
+//! Where a rockspec lists a handler, it decides the plugin's name and which of several copies
+//! counts, as it does for LuaRocks.
 //!
 //! An *entry point* is a handler or schema; a folder needs one to count as a plugin.
 
@@ -32,15 +33,16 @@ pub(super) enum Layout {
 
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
-    /// The name that Kong will look for. For a bare folder: a name that distinguishes it from others.
+    /// The name that Kong will look for. For a bare folder: a name that distinguishes it from
+    /// others.
     pub name: String,
     pub layout: Layout,
     /// The folder of its handler.
     pub folder: String,
     /// Where its sources start.
     pub source_root: String,
-    /// The rockspec that lists its handler or schema. Its paths are relative to its `dir`, wherever the rockspec itself
-    /// is.
+    /// The rockspec that lists its handler or schema. Its paths are relative to its `dir`, wherever
+    /// the rockspec itself is.
     pub rockspec: Option<Rockspec>,
 }
 
@@ -66,8 +68,8 @@ pub(super) fn find_all(
 /// The plugins of a given rockspec. One that lists no modules stands for its whole directory.
 ///
 /// # Errors
-/// Why the rockspec cannot be read; `ROCKSPEC_MODULE_MISSING` or `NO_PLUGIN_FOUND` if none of its plugins is in the
-/// tree.
+/// Why the rockspec cannot be read; `ROCKSPEC_MODULE_MISSING` or `NO_PLUGIN_FOUND` if none of its
+/// plugins is in the tree.
 pub(super) fn of_rockspec(
     tree: &Tree,
     search: &Search,
@@ -198,8 +200,8 @@ fn find_entry_point(
     })
 }
 
-/// Finds the plugins in directories named `kong/plugins/NAME`. Skips a directory if a rockspec already lists that plugin, or
-/// lists the directory under another name.
+/// Finds the plugins in directories named `kong/plugins/NAME`. Skips a directory if a rockspec
+/// already lists that plugin, or lists the directory under another name.
 fn find_in_kong_plugins(
     tree: &Tree,
     search: &Search,
@@ -270,7 +272,8 @@ pub(super) fn pick<'c>(
         );
     }
 
-    // Copies in examples and test setups are deeper in the tree. Different copies at the same depth are ambiguous.
+    // Copies in examples and test setups are deeper in the tree. Different copies at the same depth
+    // are ambiguous.
     let min_depth = matches
         .iter()
         .map(|candidate| depth(&candidate.source_root))

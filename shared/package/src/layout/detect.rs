@@ -1,5 +1,6 @@
-//! Finds the plugins of a rockspec that lists no modules. Since format 3.0, LuaRocks then takes all Lua files below
-//! `src` or `lua`, or else beside the rockspec, and names the modules after their paths.
+//! Finds the plugins of a rockspec that lists no modules. Since format 3.0, LuaRocks then takes all
+//! Lua files below `src` or `lua`, or else beside the rockspec, and names the modules after their
+//! paths.
 
 use super::ENTRY_POINTS;
 use super::search::{Search, descendants, join, parent};

@@ -1,6 +1,6 @@
-//! Finds extra modules, which are installed with a plugin although they are outside its directory: those in its rock or
-//! rockspec, and those that its code requires from the same Lua root. Modules that a release cannot hold are left out
-//! and reported.
+//! Finds extra modules, which are installed with a plugin although they are outside its directory:
+//! those in its rock or rockspec, and those that its code requires from the same Lua root. Modules
+//! that a release cannot hold are left out and reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +73,8 @@ struct TreeFile<'t> {
 type Candidates<'t> = BTreeMap<String, TreeFile<'t>>;
 
 impl<'t> Source<'t> {
-    /// The content of a file of the tree, or of a file of the plugin, which was taken out of the tree.
+    /// The content of a file of the tree, or of a file of the plugin, which was taken out of the
+    /// tree.
     fn content(&self, path: &str) -> Option<&'t [u8]> {
         match self.tree.nodes.get(path) {
             Some(Node::File(Body::Kept(bytes))) => Some(bytes),
@@ -145,7 +146,8 @@ impl<'t> Source<'t> {
         required
     }
 
-    /// The path that Lua would load for `module`. Adds a file of the plugin's Lua root to `candidates`.
+    /// The path that Lua would load for `module`. Adds a file of the plugin's Lua root to
+    /// `candidates`.
     fn resolve_module(&self, module: &str, candidates: &mut Candidates<'t>) -> Option<String> {
         let path = module.replace('.', "/");
         for path in [format!("{path}.lua"), format!("{path}/init.lua")] {

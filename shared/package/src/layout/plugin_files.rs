@@ -95,9 +95,10 @@ fn list_code_files(tree: &Tree, root: &str) -> Listing {
     list
 }
 
-/// Finds the rockspec of a plugin whose handler no rockspec lists: the nearest one with modules of the plugin, or else
-/// one above the files that lists no modules at all. `base_dir` is the directory around the plugin's tree. A rockspec with
-/// modules of others only belongs to a library or another plugin.
+/// Finds the rockspec of a plugin whose handler no rockspec lists: the nearest one with modules of
+/// the plugin, or else one above the files that lists no modules at all. `base_dir` is the
+/// directory around the plugin's tree. A rockspec with modules of others only belongs to a library
+/// or another plugin.
 ///
 /// # Errors
 /// The error of an unreadable rockspec that may be the plugin's.
@@ -132,8 +133,9 @@ fn find_rockspec<'r>(
     }
 }
 
-/// The version in the rockspecs, and whether it is from one that lists the plugin. Old rockspecs often stay beside the
-/// current one. If they list nothing, the version is clear only when there is a single one.
+/// The version in the rockspecs, and whether it is from one that lists the plugin. Old rockspecs
+/// often stay beside the current one. If they list nothing, the version is clear only when there is
+/// a single one.
 pub(super) fn find_version(
     rockspecs: &[RockspecFile],
     rockspec: Option<&Rockspec>,
@@ -165,7 +167,8 @@ pub(super) fn find_version(
     })
 }
 
-/// Why there may be no plugin: a rockspec that might list it cannot be read, or needs commands to make the files.
+/// Why there may be no plugin: a rockspec that might list it cannot be read, or needs commands to
+/// make the files.
 pub(super) fn find_rockspec_error(rockspecs: &[RockspecFile]) -> Option<Fault> {
     rockspecs.iter().find_map(|file| match &file.parsed {
         Ok(spec) => spec.refusal.clone(),
@@ -225,8 +228,8 @@ fn add_listed_files(
     Ok(())
 }
 
-/// The files that a rockspec lists, and other Lua files beside them, because rockspecs often lack modules that the code
-/// needs.
+/// The files that a rockspec lists, and other Lua files beside them, because rockspecs often lack
+/// modules that the code needs.
 ///
 /// # Errors
 /// `ROCKSPEC_MODULE_MISSING`.

@@ -9,7 +9,8 @@ use crate::path;
 use crate::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use crate::tree::{Body, Node, Tree};
 
-/// How many rockspecs of a directory are run: the newest ones by name, since repositories keep those of old versions.
+/// How many rockspecs of a directory are run: the newest ones by name, since repositories keep
+/// those of old versions.
 pub(crate) const MAX_ROCKSPECS: usize = 16;
 /// How many are run in all: a repository of many plugins has one for each.
 const MAX_ALL_ROCKSPECS: usize = 64;
@@ -39,7 +40,8 @@ impl Search {
         Self { wrapping_dir }
     }
 
-    /// Whether a path is neither hidden nor in tests or vendored trees. The wrapping directory may have any name.
+    /// Whether a path is neither hidden nor in tests or vendored trees. The wrapping directory may
+    /// have any name.
     pub fn is_searchable(&self, path: &str) -> bool {
         let inside = if path::is_in_ignored_dir(&self.wrapping_dir) {
             path.split_once('/').map_or("", |(_, path)| path)
@@ -83,8 +85,9 @@ impl Search {
             .filter(|path| self.is_searchable(path))
     }
 
-    /// The directories that the paths of a rockspec may be relative to: its own; the one above, because `luarocks make`
-    /// is run there if rockspecs have a folder; and those beside it, as in source rocks.
+    /// The directories that the paths of a rockspec may be relative to: its own; the one above,
+    /// because `luarocks make` is run there if rockspecs have a folder; and those beside it, as in
+    /// source rocks.
     pub fn base_dirs(&self, tree: &Tree, rockspec: &Rockspec) -> Vec<String> {
         let mut bases = vec![rockspec.dir.clone()];
         if !rockspec.dir.is_empty() {
@@ -174,7 +177,8 @@ pub(super) fn descendants<'t>(
         })
 }
 
-/// Whether two directories have the same files. Files that were too large to be kept never count as the same.
+/// Whether two directories have the same files. Files that were too large to be kept never count as
+/// the same.
 pub(super) fn have_same_files(tree: &Tree, one: &str, other: &str) -> bool {
     let files = |root| {
         descendants(&tree.nodes, root).filter(|entry| {

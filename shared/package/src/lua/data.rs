@@ -1,11 +1,11 @@
-//! Reads Lua files that only assign nested tables, such as the manifests of LuaRocks. It keeps no tokens in memory: the
-//! manifest of the public server is too large even for LuaJIT.
+//! Reads Lua files that only assign nested tables, such as the manifests of LuaRocks. It keeps no
+//! tokens in memory: the manifest of the public server is too large even for LuaJIT.
 
 /// A server's manifest has four levels; that of a tree has a few more.
 const MAX_DEPTH: usize = 16;
 
-/// Calls `visit` for every string value, with the keys that lead to it. An item of a list has the key `""`. Returns the names
-/// that the file assigns.
+/// Calls `visit` for every string value, with the keys that lead to it. An item of a list has the
+/// key `""`. Returns the names that the file assigns.
 ///
 /// # Errors
 /// The number of the first line that is no such assignment.

@@ -1,7 +1,7 @@
 //! Reads a rockspec without Lua, if it only assigns constants.
 //!
-//! It understands variables, strings, whole numbers, booleans, tables, `..`, `==`, `and` and `or`. For anything else it gives up
-//! instead of guessing, so its result always equals Lua's.
+//! It understands variables, strings, whole numbers, booleans, tables, `..`, `==`, `and` and `or`.
+//! For anything else it gives up instead of guessing, so its result always equals Lua's.
 
 use std::collections::BTreeMap;
 

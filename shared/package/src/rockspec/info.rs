@@ -1,4 +1,5 @@
-//! What a rockspec says about its rock: enough to resolve its dependencies and to fetch its sources.
+//! What a rockspec says about its rock: enough to resolve its dependencies and to fetch its
+//! sources.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -21,7 +22,8 @@ pub struct RockspecInfo {
     pub source: RockSource,
     /// The Lua files that it lists, relative to the sources.
     pub files: Vec<String>,
-    /// Why kctl cannot take the modules from the sources: they need a C compiler, other commands or patches.
+    /// Why kctl cannot take the modules from the sources: they need a C compiler, other commands or
+    /// patches.
     pub needs_build: Option<Fault>,
 }
 

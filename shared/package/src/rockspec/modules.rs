@@ -83,7 +83,8 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
 
 /// Adds one entry of `build.modules` or `build.install.lua`.
 fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
-    // A table is LuaRocks's way to name sources of a C module; one Lua file in it is a common mistake.
+    // A table is LuaRocks's way to name sources of a C module; one Lua file in it is a common
+    // mistake.
     let sources = value.get("sources").unwrap_or(value);
     let files: Vec<&str> = match sources {
         Value::Text(file) => vec![file.as_str()],

@@ -9,7 +9,8 @@ use crate::fixtures::{Lua, SCHEMA, Tar, load_bytes, write_tree};
 
 const PLUGIN_DIR: &str = "kong/plugins/probe/";
 
-/// The plugin `probe` with `code` at the top of its handler, and other files; taken from a directory.
+/// The plugin `probe` with `code` at the top of its handler, and other files; taken from a
+/// directory.
 fn pack_directory(code: &str, files: &[(&str, &str)], options: &LoadOptions) -> Package {
     let dir = tempfile::tempdir().unwrap();
     let handler = format!("{code}\nreturn {{ PRIORITY = 1, VERSION = \"1.2.0\" }}\n");

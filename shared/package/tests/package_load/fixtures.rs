@@ -1,5 +1,5 @@
-//! Fixtures of the packing tests: the sample plugin `probe`, an evaluator for rockspecs, and writers
-//! for tar and zip. The writers work byte by byte, so that archives can contain wrong data.
+//! Fixtures of the packing tests: the sample plugin `probe`, an evaluator for rockspecs, and
+//! writers for tar and zip. The writers work byte by byte, so that archives can contain wrong data.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,4 +1,5 @@
-//! A rockspec that lists a plugin's handler decides the plugin's name, files and version, whichever path is given.
+//! A rockspec that lists a plugin's handler decides the plugin's name, files and version, whichever
+//! path is given.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Decompression bombs are rejected with little memory. Each is loaded in its own process, which reports its peak
-//! memory at its end.
+//! Decompression bombs are rejected with little memory. Each is loaded in its own process, which
+//! reports its peak memory at its end.
 
 use std::io::Write as _;
 use std::path::Path;

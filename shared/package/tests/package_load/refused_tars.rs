@@ -1,5 +1,5 @@
-//! Tars that packing must reject, each with its error code. Most cases add one bad entry to the valid
-//! plugin `probe`.
+//! Tars that packing must reject, each with its error code. Most cases add one bad entry to the
+//! valid plugin `probe`.
 
 use kctl_package::LoadOptions;
 

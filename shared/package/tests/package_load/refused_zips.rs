@@ -323,7 +323,8 @@ fn damaged_empty_and_nested_zips_are_rejected() {
     ]);
 }
 
-/// Flips every byte of a small rock. Each result must be rejected or give the same release, without a panic.
+/// Flips every byte of a small rock. Each result must be rejected or give the same release, without
+/// a panic.
 #[test]
 fn no_flipped_byte_gives_another_release() {
     let valid_rock = zip(&probe_members(ROOT));
@@ -339,8 +340,8 @@ fn no_flipped_byte_gives_another_release() {
     }
 }
 
-/// LuaRocks writes different flags in the list and at the entry, permissions without a type, and a descriptor after
-/// each entry although no flag announces it.
+/// LuaRocks writes different flags in the list and at the entry, permissions without a type, and a
+/// descriptor after each entry although no flag announces it.
 #[test]
 fn rocks_written_by_luarocks_are_accepted() {
     let mut member = Member::deflated(format!("{ROOT}handler.lua").as_bytes(), b"return {}");

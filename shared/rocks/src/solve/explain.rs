@@ -1,4 +1,5 @@
-//! Turns the solver's proof that there is no solution into chains of dependencies that a person can follow.
+//! Turns the solver's proof that there is no solution into chains of dependencies that a person can
+//! follow.
 //!
 //! The proof only tells which versions are involved. This module walks from the plugins through
 //! these versions, and writes a line for each requirement that fails, such as
@@ -134,7 +135,8 @@ fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
     rocks
 }
 
-/// Walks from the roots through the involved versions, the preferred ones first, and collects each requirement that fails.
+/// Walks from the roots through the involved versions, the preferred ones first, and collects each
+/// requirement that fails.
 fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> Vec<Reason> {
     let mut queue: VecDeque<(String, &Vec<Requirement>)> = problem
         .roots

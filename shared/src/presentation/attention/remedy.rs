@@ -9,7 +9,8 @@ use crate::suggestion::SuggestedCommand;
 
 /// Finds and fixes most problems of a node.
 const RUN_DOCTOR: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
-/// An ephemeral node is usually a container, which has no kong.conf and is replaced instead of repaired.
+/// An ephemeral node is usually a container, which has no kong.conf and is replaced instead of
+/// repaired.
 const REPLACE_CONTAINER: &str =
     "replace the node; to find the cause first, run there: kctl doctor --local";
 
@@ -98,7 +99,8 @@ pub fn for_wait(reason: &Code, operation: &str) -> Remedy {
     }
 }
 
-/// The flag that a command needs for this group; empty for the default group, which requests may leave out.
+/// The flag that a command needs for this group; empty for the default group, which requests may
+/// leave out.
 pub fn group_flag(group: &str) -> String {
     if matches!(group, "" | "default") {
         String::new()
@@ -177,7 +179,8 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
         )
 }
 
-/// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins in use there.
+/// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins
+/// in use there.
 fn for_plugin_in_use(plugins: &[PluginView], node: &NodeView, in_use: &[String]) -> Remedy {
     let managed_plugins: Vec<&str> = plugins
         .iter()

@@ -25,8 +25,9 @@ pub(super) trait Entry<K, V> {
     fn split(self) -> Result<(K, V), Fault>;
 }
 
-/// Converts a struct to and from the message of the same name. The listed fields have the same name in both. The two blocks
-/// give the other fields of the message and of the struct. A missing message is read as an empty one.
+/// Converts a struct to and from the message of the same name. The listed fields have the same name
+/// in both. The two blocks give the other fields of the message and of the struct. A missing
+/// message is read as an empty one.
 ///
 /// ```text
 /// message! {
@@ -173,7 +174,8 @@ impl<P, T: Wire<P>> Wire<Vec<P>> for Vec<T> {
     }
 
     fn from_wire(field: Vec<P>) -> Result<Self, Fault> {
-        // The leader keeps the lists of thousands of nodes, and `collect` would leave spare room in each.
+        // The leader keeps the lists of thousands of nodes, and `collect` would leave spare room in
+        // each.
         let mut values = Self::with_capacity(field.len());
         for item in field {
             values.push(T::from_wire(item)?);

@@ -23,7 +23,8 @@ pub fn issue(authority: &Authority, subject: &str) -> Material {
     }
 }
 
-/// Writes the certificate, its key and the authority into `dir`, and returns their paths in this order.
+/// Writes the certificate, its key and the authority into `dir`, and returns their paths in this
+/// order.
 pub fn write(material: &Material, dir: &Path) -> [PathBuf; 3] {
     let files = [
         ("cert.pem", &material.chain),

@@ -63,7 +63,8 @@ impl RecordingKong {
             kong.as_os_str().as_encoded_bytes(),
         )
         .unwrap();
-        // No symbolic link: a program that resolves it would run this executable under its own name.
+        // No symbolic link: a program that resolves it would run this executable under its own
+        // name.
         let executable = std::env::current_exe().unwrap();
         fs::hard_link(&executable, dir.join(LINK_NAME))
             .or_else(|_| fs::copy(&executable, dir.join(LINK_NAME)).map(drop))

@@ -135,8 +135,8 @@ impl Node {
         Workers::of(&self.prefix())
     }
 
-    /// Waits until all workers are new, the Admin API lists `loaded_version` of the plugin, and Kong's readiness is the same
-    /// as before.
+    /// Waits until all workers are new, the Admin API lists `loaded_version` of the plugin, and
+    /// Kong's readiness is the same as before.
     pub async fn wait_for_new_workers(
         &self,
         old_workers: &BTreeSet<i32>,
@@ -174,7 +174,8 @@ impl Node {
         }
     }
 
-    /// The plugin's version according to the Admin API. The outer `None` means that Kong did not answer.
+    /// The plugin's version according to the Admin API. The outer `None` means that Kong did not
+    /// answer.
     async fn loaded_version(&self) -> Option<Option<String>> {
         let root: Value = self
             .client

@@ -70,7 +70,8 @@ impl Report {
         );
     }
 
-    /// Records that something could not be measured, so that its absence does not look like success.
+    /// Records that something could not be measured, so that its absence does not look like
+    /// success.
     pub fn skip(&mut self, label: &str, why: &str) {
         self.add_row(label, &format!("not measured: {why}"), "");
     }

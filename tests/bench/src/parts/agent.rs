@@ -1,8 +1,8 @@
 //! Measures the time that the agent adds to Kong's own commands.
 //!
-//! Two nodes install, upgrade and remove the same plugin in turns. One runs `kctl node-agent`, which
-//! gets its specs from a scripted [`leader`]. The other runs the [`baseline`]: only the steps that
-//! every change needs. [`rounds`] compares their times.
+//! Two nodes install, upgrade and remove the same plugin in turns. One runs `kctl node-agent`,
+//! which gets its specs from a scripted [`leader`]. The other runs the [`baseline`]: only the steps
+//! that every change needs. [`rounds`] compares their times.
 
 mod baseline;
 mod leader;
@@ -69,7 +69,8 @@ async fn compare(kong: &Path, sources: &Path, rounds: usize) -> [Vec<Round>; 3] 
     let mut agent_node = AgentNode::new(Node::start(kong).await, sources).await;
     let mut baseline_loop = BaselineLoop::new(Node::start(kong).await, sources.to_owned());
     let mut results = Change::ALL.map(|_| Vec::new());
-    // The first round does not count: in it the agent connects, detects Kong's version and creates directories.
+    // The first round does not count: in it the agent connects, detects Kong's version and creates
+    // directories.
     for round in 0..=rounds {
         for (change, change_results) in Change::ALL.into_iter().zip(&mut results) {
             // Each side goes first in every other round.
@@ -220,7 +221,8 @@ impl AgentNode {
         );
     }
 
-    /// Waits until nothing of the former configuration is left, so that cleaning up does not slow the next change down.
+    /// Waits until nothing of the former configuration is left, so that cleaning up does not slow
+    /// the next change down.
     async fn wait_for_cleanup(&self, change: Change) {
         let count_entries =
             |dir: &str| fs::read_dir(self.node.path("kctl").join(dir)).map_or(0, Iterator::count);

@@ -26,7 +26,8 @@ const NAME: &str = "compared";
 
 /// Measures `rounds` of `kctl diff` on a real Kong with its Postgres server.
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) {
-    // The stand-in rewrites its whole store for each entity, so thousands of them take many minutes.
+    // The stand-in rewrites its whole store for each entity, so thousands of them take many
+    // minutes.
     if real_kong.is_none() {
         return report.skip("All figures", "needs --kong and --pg");
     }

@@ -1,5 +1,5 @@
-//! The first page of the dashboard with thousands of nodes, three of which fail: its size, its speed, what it shows first, and how
-//! soon a change reaches an open page.
+//! The first page of the dashboard with thousands of nodes, three of which fail: its size, its
+//! speed, what it shows first, and how soon a change reaches an open page.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -35,7 +35,8 @@ const UPDATE_TARGET: Target = Target::AtMost(1.0);
 const PLUGINS: [&str; 5] = ["first", "second", "third", "fourth", "fifth"];
 /// Two nodes fail for the first reason, one for the second.
 const REASONS: [Code; 2] = [Code::FILES_CHANGED, Code::FILES_MISSING];
-/// The pause before each change grows by this, so that changes meet the members' timers in different phases.
+/// The pause before each change grows by this, so that changes meet the members' timers in
+/// different phases.
 const STAGGER: Duration = Duration::from_millis(130);
 /// How long a change may take before the run ends as broken.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,5 +1,5 @@
-//! Thousands of agents on one leader: how fast a release reaches them all, what they cost the leader, and how fast they
-//! reconnect after the leader is killed.
+//! Thousands of agents on one leader: how fast a release reaches them all, what they cost the
+//! leader, and how fast they reconnect after the leader is killed.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Compares changes with `--local` with the same changes through a member and an agent that are already running.
+//! Compares changes with `--local` with the same changes through a member and an agent that are
+//! already running.
 
 use std::fs;
 use std::time::Instant;
@@ -27,7 +28,8 @@ struct Round {
     status_seconds: f64,
 }
 
-/// Measures `rounds` of a first install and an upgrade, on a real Kong with its Postgres server or on the stand-in.
+/// Measures `rounds` of a first install and an upgrade, on a real Kong with its Postgres server or
+/// on the stand-in.
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) {
     let cluster = harness::start_cluster(1, 1, real_kong);
     let local_kong = LocalKong::from_cluster(harness::start_cluster(1, 1, real_kong));

@@ -14,7 +14,8 @@ const AGENT_TARGET: Target = Target::AtMost(15.0);
 #[derive(Clone, Copy, Debug)]
 struct ResidentMemory {
     total: f64,
-    /// Heap and stacks. The rest are pages of the executable and of libraries, which the kernel can drop and read again.
+    /// Heap and stacks. The rest are pages of the executable and of libraries, which the kernel can
+    /// drop and read again.
     anonymous: f64,
 }
 

@@ -1,6 +1,8 @@
-//! The cost of the pure functions `plan`, `node_spec` and `apply`, and of a snapshot, with many nodes and plugins.
+//! The cost of the pure functions `plan`, `node_spec` and `apply`, and of a snapshot, with many
+//! nodes and plugins.
 //!
-//! A member cannot be asked for one of them alone, so this calls the libraries of kctl in this process.
+//! A member cannot be asked for one of them alone, so this calls the libraries of kctl in this
+//! process.
 
 mod world;
 
@@ -127,7 +129,8 @@ fn time_calls(rounds: usize, mut work: impl FnMut()) -> Vec<f64> {
     times
 }
 
-/// Builds the same state in a real member, to measure the product's own snapshots. Returns their median milliseconds.
+/// Builds the same state in a real member, to measure the product's own snapshots. Returns their
+/// median milliseconds.
 fn measure_snapshot(world: &World, rounds: usize) -> f64 {
     let temp = harness::create_temp_dir("kctl-bench-plan-");
     let times = harness::runtime().block_on(async {

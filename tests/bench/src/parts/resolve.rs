@@ -1,5 +1,6 @@
-//! Measures how fast kctl resolves a plugin with two dependencies, compared with `luarocks install`.
-//! The rocks server is local, with a manifest as large as that of the public server.
+//! Measures how fast kctl resolves a plugin with two dependencies, compared with
+//! `luarocks install`. The rocks server is local, with a manifest as large as that of the public
+//! server.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Changes plugins on three idle nodes with default options, and compares that with the same upgrade by hand.
+//! Changes plugins on three idle nodes with default options, and compares that with the same
+//! upgrade by hand.
 
 mod by_hand;
 

@@ -14,7 +14,8 @@ const WORKING_VERSION: &str = "1.0.0";
 /// Loads without an error, but throws in each request, because `conf.limits` is nil.
 const THROWING_CODE: &str = "function Handler:access(conf) return conf.limits.minute end";
 
-/// Measures `rounds` of such an upgrade, on a real Kong with its Postgres server or on the stand-in.
+/// Measures `rounds` of such an upgrade, on a real Kong with its Postgres server or on the
+/// stand-in.
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) {
     let cluster = harness::start_cluster(1, 3, real_kong);
     let upstream = WebServer::start(cluster.temp(), None);

@@ -1,4 +1,5 @@
-//! Compares how kctl places a rock (read, check, write, sync, hash again) with `luarocks install` of the same rock.
+//! Compares how kctl places a rock (read, check, write, sync, hash again) with `luarocks install`
+//! of the same rock.
 //!
 //! No command does only that, so this calls the libraries of kctl in this process.
 

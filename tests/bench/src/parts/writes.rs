@@ -1,5 +1,6 @@
-//! Compares committed writes and linearizable reads of three members with three members of etcd: same disk, both with TLS, as
-//! many clients and connections, in turns. Each side gets requests of its own API.
+//! Compares committed writes and linearizable reads of three members with three members of etcd:
+//! same disk, both with TLS, as many clients and connections, in turns. Each side gets requests of
+//! its own API.
 
 mod etcd;
 mod kctl;
@@ -75,7 +76,8 @@ const CASES: [Case; 5] = [
 ];
 const MAX_CLIENTS: usize = 256;
 
-/// Measures `rounds` of `seconds` of each load, or of those with a number of clients in `client_counts`. Without etcd it measures only kctl.
+/// Measures `rounds` of `seconds` of each load, or of those with a number of clients in
+/// `client_counts`. Without etcd it measures only kctl.
 pub fn run(report: &mut Report, rounds: usize, seconds: f64, client_counts: &[usize]) {
     harness::runtime().block_on(async {
         let temp = harness::create_temp_dir("kctl-bench-writes-");
@@ -94,7 +96,8 @@ pub fn run(report: &mut Report, rounds: usize, seconds: f64, client_counts: &[us
             let mut kctl_results = Vec::new();
             let mut etcd_results = Vec::new();
             for round in 0..=rounds {
-                // Each goes first in every other round, so that other work of the machine affects both equally.
+                // Each goes first in every other round, so that other work of the machine affects
+                // both equally.
                 let is_kctl_first = round % 2 == 0;
                 if is_kctl_first {
                     kctl_results.push(load.run(&kctl).await);

@@ -77,8 +77,8 @@ pub(super) fn settle(
         && let Some(applier) = &mut operation.applier
         && !setup.has_mutant(Mutant::FenceByArrival)
     {
-        // A scan that began before this verdict proves nothing about the time after it. The new grant asks for another
-        // scan.
+        // A scan that began before this verdict proves nothing about the time after it. The new
+        // grant asks for another scan.
         cluster.generation += 1;
         applier.grant = cluster.generation;
     }
@@ -145,7 +145,8 @@ pub(super) fn record(
     guard(operation.steps[step].kind == StepKind::Detach && operation.phase == Phase::Progressing)?;
     let applier = operation.applier.as_mut().ok_or(Rejected)?;
     cluster.generation += 1;
-    // The recorded set has changed. Scans under the former grant prove nothing about the new set, so change the grant.
+    // The recorded set has changed. Scans under the former grant prove nothing about the new set,
+    // so change the grant.
     applier.grant = cluster.generation;
     operation.recorded |= found;
     cluster.operations[id] = operation;

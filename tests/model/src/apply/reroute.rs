@@ -1,6 +1,7 @@
 //! Applies the commands that change the course of an operation in the model, or end it.
 //!
-//! A reroute or an abort never rewinds the cursor. It skips the remaining steps and appends new ones.
+//! A reroute or an abort never rewinds the cursor. It skips the remaining steps and appends new
+//! ones.
 
 use super::progress::operation_at_step;
 use super::{ApplyResult, Rejected, guard};
@@ -18,7 +19,8 @@ fn replace_remaining_steps(operation: &mut Operation, from: usize, steps: &[Step
     operation.steps.extend(steps);
 }
 
-/// Whether the rollback includes every node that was dispatched, even if its proposer did not know that yet.
+/// Whether the rollback includes every node that was dispatched, even if its proposer did not know
+/// that yet.
 fn is_valid_rollback(setup: &Setup, staying: Mask, operation: &Operation, steps: &[Step]) -> bool {
     let is_undone = |changes: &[StepKind], undo: StepKind| {
         is_subset(
@@ -73,7 +75,8 @@ pub(super) fn reroute(
     Ok(())
 }
 
-/// Aborts an operation. An install restores the former state, and so does a removal until it deletes files.
+/// Aborts an operation. An install restores the former state, and so does a removal until it
+/// deletes files.
 pub(super) fn abort(
     setup: &Setup,
     cluster: &mut Cluster,

@@ -198,7 +198,8 @@ impl Cluster {
         }
     }
 
-    /// Whether nothing would remove the plugin from the node, although the group does not want it there.
+    /// Whether nothing would remove the plugin from the node, although the group does not want it
+    /// there.
     fn would_keep_unwanted(&self, node: usize) -> bool {
         let is_in_removal = self.running_removal().is_some_and(|removal| {
             removal.waves[removal.cursor..]
@@ -262,7 +263,8 @@ impl Cluster {
         commands
     }
 
-    /// The next command for the running operation: a verdict, a dispatch, the next wave, or its end.
+    /// The next command for the running operation: a verdict, a dispatch, the next wave, or its
+    /// end.
     fn plan_operation(&self, setup: &Setup, reports: &[Option<Report>; NODES]) -> Option<Command> {
         let operation = self.operation?;
         let id = operation.id;

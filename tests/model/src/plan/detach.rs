@@ -16,7 +16,8 @@ use crate::setup::Mutant;
 pub const REQUIRED_CLEAN_SCANS: u8 = 2;
 
 impl Round<'_> {
-    /// Makes sure that there is an applier, and returns to detaching if an entity appears after that barrier.
+    /// Makes sure that there is an applier, and returns to detaching if an entity appears after
+    /// that barrier.
     pub(super) fn watch_entities(&self, id: usize, operation: &Operation, step: &Step) -> Next {
         let needs_scans = match step.kind {
             StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_irreversible(),

@@ -1,5 +1,5 @@
-//! The agent's adapter to Kong: edits, preflights, reloads, verification and rollbacks on a running Kong, checked from
-//! outside.
+//! The agent's adapter to Kong: edits, preflights, reloads, verification and rollbacks on a running
+//! Kong, checked from outside.
 //!
 //! Each test starts one Kong (`node`) and calls the adapter (`kong`) directly:
 //!

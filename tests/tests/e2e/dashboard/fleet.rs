@@ -1,7 +1,8 @@
-//! Many nodes with several plugins each: commands and the pages of all members show every node, also on a member that
-//! joins later.
+//! Many nodes with several plugins each: commands and the pages of all members show every node,
+//! also on a member that joins later.
 //!
-//! `KCTL_TEST_NODES` sets the number of nodes (default 300). Thousands of nodes need optimised executables.
+//! `KCTL_TEST_NODES` sets the number of nodes (default 300). Thousands of nodes need optimised
+//! executables.
 
 use std::path::Path;
 use std::process::Command;

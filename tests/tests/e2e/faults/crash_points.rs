@@ -1,8 +1,10 @@
-//! Stops the agent at every named point of every durable step: by a kill, a disk error or a power cut.
+//! Stops the agent at every named point of every durable step: by a kill, a disk error or a power
+//! cut.
 //!
-//! One plugin is installed, upgraded, disabled and deleted. A round without faults records the points of each change
-//! and its final state. Then a fault hits every point of each change: the test checks the node, and an agent without a
-//! fault must reach the same final state. `KCTL_TEST_POINT=upgrade:conf.write.renamed` tests only that point.
+//! One plugin is installed, upgraded, disabled and deleted. A round without faults records the
+//! points of each change and its final state. Then a fault hits every point of each change: the
+//! test checks the node, and an agent without a fault must reach the same final state.
+//! `KCTL_TEST_POINT=upgrade:conf.write.renamed` tests only that point.
 
 mod machine;
 

@@ -1,4 +1,5 @@
-//! A leader that is frozen in the middle of an operation, and continues later with outdated knowledge.
+//! A leader that is frozen in the middle of an operation, and continues later with outdated
+//! knowledge.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,8 @@ use kctl_tests::{plugins, until};
 use serde_json::Value;
 
 const NAME: &str = "steady";
-/// Longer than every lease, every election timeout, and the silence after which a node counts as lost.
+/// Longer than every lease, every election timeout, and the silence after which a node counts as
+/// lost.
 const FREEZE_TIME: Duration = Duration::from_secs(20);
 const WAVES: [&str; 6] = [
     "--waves",
@@ -25,8 +27,8 @@ fn second_wave<'a>(operation: &'a Value, step: &str) -> &'a Value {
     steps.find(|s| s["name"] == step && s["wave"] == 2).unwrap()
 }
 
-/// Freezes the leader during the second wave of `step`, resumes it after [`FREEZE_TIME`], and waits for the operation to
-/// end.
+/// Freezes the leader during the second wave of `step`, resumes it after [`FREEZE_TIME`], and waits
+/// for the operation to end.
 fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
     let reloads_before: Vec<_> = cluster
         .nodes()

@@ -1,7 +1,8 @@
-//! Kills agents at random moments of installs, upgrades and removals, and checks the nodes' files all the time.
+//! Kills agents at random moments of installs, upgrades and removals, and checks the nodes' files
+//! all the time.
 //!
-//! `KCTL_TEST_KILLS` sets the number of kills (default 30) and `KCTL_TEST_SEED` their moments. The test prints both, so
-//! that a failure can be repeated.
+//! `KCTL_TEST_KILLS` sets the number of kills (default 30) and `KCTL_TEST_SEED` their moments. The
+//! test prints both, so that a failure can be repeated.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -76,7 +77,8 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
     });
 }
 
-/// Installs, upgrades and removes the plugin in turns, until `wanted_kills` agents were killed. Returns the number of kills.
+/// Installs, upgrades and removes the plugin in turns, until `wanted_kills` agents were killed.
+/// Returns the number of kills.
 fn run_operations_with_kills(
     cluster: &Cluster,
     rng: &mut SeededRng,

@@ -1,6 +1,6 @@
-//! Clients call members concurrently while members stop and restart. Afterwards the test checks that the history of the
-//! calls is linearizable. `KCTL_TEST_SEED` chooses the calls, and `KCTL_TEST_ROUNDS` the number of histories (default
-//! 5).
+//! Clients call members concurrently while members stop and restart. Afterwards the test checks
+//! that the history of the calls is linearizable. `KCTL_TEST_SEED` chooses the calls, and
+//! `KCTL_TEST_ROUNDS` the number of histories (default 5).
 //!
 //! Events have Jepsen's names: a call is invoked, and ends as `Ok` (with a result), `Fail` (without
 //! effect) or `Info` (with an unknown effect).
@@ -33,8 +33,8 @@ type RunningMembers = Arc<RwLock<Vec<Consensus>>>;
 #[derive(Default)]
 struct Recorder {
     events: Mutex<Vec<Event>>,
-    /// The next free process number. A client takes a new one after a call with an unknown result, because that call
-    /// may never end.
+    /// The next free process number. A client takes a new one after a call with an unknown result,
+    /// because that call may never end.
     next_process: AtomicU64,
 }
 
@@ -192,7 +192,8 @@ async fn record_history(seed: u64) -> Vec<Event> {
         }
         *running_members.write().unwrap() = list_running(&members);
 
-        // Mostly wait for a leader before the next stop. Otherwise a busy machine would have none for a long time.
+        // Mostly wait for a leader before the next stop. Otherwise a busy machine would have none
+        // for a long time.
         if rng.below(4) > 0 {
             members.leader().await;
         }

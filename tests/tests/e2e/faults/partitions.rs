@@ -1,6 +1,7 @@
 //! Members and agents on simulated hosts that can be disconnected from the network.
 //!
-//! If this machine does not allow network namespaces, the tests are skipped, unless `KCTL_TESTS_STRICT` is 1.
+//! If this machine does not allow network namespaces, the tests are skipped, unless
+//! `KCTL_TESTS_STRICT` is 1.
 
 use std::fs;
 use std::time::Instant;

@@ -1,11 +1,12 @@
-//! Cuts the power of all members again and again, and checks that every acknowledged write survives.
+//! Cuts the power of all members again and again, and checks that every acknowledged write
+//! survives.
 //!
-//! The members' disk is an image behind a loop device. To simulate a cut, the test freezes the members' process and
-//! copies the image. The copy has what reached the disk, but nothing that was still on the way. The next members start
-//! from the copy.
+//! The members' disk is an image behind a loop device. To simulate a cut, the test freezes the
+//! members' process and copies the image. The copy has what reached the disk, but nothing that was
+//! still on the way. The next members start from the copy.
 //!
-//! `KCTL_TEST_CUTS` sets the number of cuts (default 20). A build with debug assertions also tests a store that does
-//! not wait for its disk, to prove that the cuts find lost writes.
+//! `KCTL_TEST_CUTS` sets the number of cuts (default 20). A build with debug assertions also tests
+//! a store that does not wait for its disk, to prove that the cuts find lost writes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -89,8 +90,9 @@ impl Disk {
         ))
     }
 
-    /// Copies the disk as it is at one moment. The kernel can write even while the writer is frozen, and a copy takes
-    /// time. If the disk equals the finished copy, the copy shows the state of one moment.
+    /// Copies the disk as it is at one moment. The kernel can write even while the writer is
+    /// frozen, and a copy takes time. If the disk equals the finished copy, the copy shows the
+    /// state of one moment.
     fn take_snapshot(&self) {
         let image = self.image().display().to_string();
         kctl_tests::until("the disk to stop changing", || {
@@ -197,8 +199,8 @@ impl MemberProcess {
     }
 }
 
-/// Cuts the power `cuts` times. Returns the number of acknowledged counters, or an error if one was lost or the members
-/// did not start again.
+/// Cuts the power `cuts` times. Returns the number of acknowledged counters, or an error if one was
+/// lost or the members did not start again.
 fn run_power_cuts(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, String> {
     let addresses = Members::free_addresses(3);
     let mut acknowledged = Counters::new();

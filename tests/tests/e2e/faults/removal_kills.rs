@@ -1,7 +1,8 @@
-//! Kills members and agents at random moments of a removal, and checks the order of its steps all the time.
+//! Kills members and agents at random moments of a removal, and checks the order of its steps all
+//! the time.
 //!
-//! `KCTL_TEST_KILLS` sets the number of kills (default 30) and `KCTL_TEST_SEED` their moments. The test prints both, so
-//! that a failure can be repeated.
+//! `KCTL_TEST_KILLS` sets the number of kills (default 30) and `KCTL_TEST_SEED` their moments. The
+//! test prints both, so that a failure can be repeated.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -26,8 +27,8 @@ fn count_entities(cluster: &Cluster, node: &Value) -> Option<usize> {
     Some(cluster.entities(node, NAME)?.len())
 }
 
-/// Checks all nodes once. No files may be deleted while any node lists or runs the plugin, and no node may drop the
-/// plugin while an entity of it exists.
+/// Checks all nodes once. No files may be deleted while any node lists or runs the plugin, and no
+/// node may drop the plugin while an entity of it exists.
 fn check_removal_order(
     cluster: &Cluster,
     nodes: &[Value],
@@ -38,7 +39,8 @@ fn check_removal_order(
             .map_err(|e| format!("{}: {e}", node.conf.display()))
     })?;
 
-    // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
+    // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be
+    // complete.
     let purged_node = nodes
         .iter()
         .find(|n| cluster.plugin_files(n, NAME).is_empty());

@@ -4,7 +4,8 @@
 //! the answers that a model predicts, and the other invariants of [`checks`] must hold. A script
 //! that fails is shrunk, and printed in a form that can be run again.
 //!
-//! To add a command, give it a word in [`script`], its rules in [`model`], and its command line in [`user`].
+//! To add a command, give it a word in [`script`], its rules in [`model`], and its command line in
+//! [`user`].
 
 mod checks;
 mod gateway;
@@ -65,7 +66,8 @@ fn run_script(script: &Script) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Leaves commands out while the script still fails in the same way. Each try needs a new gateway, so their number is limited.
+/// Leaves commands out while the script still fails in the same way. Each try needs a new gateway,
+/// so their number is limited.
 fn shrink(mut failure: Failure) -> Failure {
     let mut rejected_scripts = Vec::new();
     for _ in 0..env_number("KCTL_TEST_SHRINKS", 6) {

@@ -20,7 +20,8 @@ use serde_json::{Value, json};
 use crate::fixtures::exit_code;
 use crate::fixtures::output::{assert_contains, wait_for_status};
 
-/// Where the control plane listens for data planes: the address of its proxy, because a control plane has none.
+/// Where the control plane listens for data planes: the address of its proxy, because a control
+/// plane has none.
 fn cluster_address(control: &Value) -> &str {
     str_field(control, "proxy").strip_prefix("http://").unwrap()
 }

@@ -1,4 +1,5 @@
-//! Before and during an upgrade of Kong: the linter names what would break, and the status warns of the next restart.
+//! Before and during an upgrade of Kong: the linter names what would break, and the status warns of
+//! the next restart.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

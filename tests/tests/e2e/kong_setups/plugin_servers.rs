@@ -3,7 +3,8 @@
 //! Kong starts that server, and replaces it at each reload. kctl must start no further one, for
 //! example in a scratch Kong, and must report a server that is down.
 //!
-//! With a real Kong, `KCTL_TEST_GO_AUTH` names a build of that plugin with go-pdk; see `src/bin/plugin_server.rs`.
+//! With a real Kong, `KCTL_TEST_GO_AUTH` names a build of that plugin with go-pdk; see
+//! `src/bin/plugin_server.rs`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -33,7 +34,8 @@ struct NodeWithServer {
 }
 
 impl NodeWithServer {
-    /// One node whose only route needs a key. It also has the Lua plugin `handmade`. A real Kong has its own version.
+    /// One node whose only route needs a key. It also has the Lua plugin `handmade`. A real Kong
+    /// has its own version.
     fn start(version: &str) -> Option<Self> {
         let is_real = std::env::var_os("KCTL_TEST_KONG").is_some();
         let program = match std::env::var_os("KCTL_TEST_GO_AUTH") {
@@ -109,7 +111,8 @@ impl NodeWithServer {
             .collect()
     }
 
-    /// Checks that Kong was reloaded `reloads` times in all, and that only its start and these reloads started a server.
+    /// Checks that Kong was reloaded `reloads` times in all, and that only its start and these
+    /// reloads started a server.
     #[track_caller]
     fn assert_reloads(&self, reloads: usize) {
         assert_eq!(self.reloads(), reloads);
@@ -125,7 +128,8 @@ impl NodeWithServer {
         self.finished_reloads.store(reloads, Ordering::SeqCst);
     }
 
-    /// Runs `work` under traffic. Returns the wrong answers, except those while a reload replaces the server, as any reload does.
+    /// Runs `work` under traffic. Returns the wrong answers, except those while a reload replaces
+    /// the server, as any reload does.
     fn wrong_answers(&self, work: impl FnOnce()) -> Vec<[u16; 2]> {
         std::thread::scope(|scope| {
             // The client runs until the sender is dropped, which also happens on a panic.

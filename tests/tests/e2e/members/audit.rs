@@ -1,4 +1,5 @@
-//! The audit log: all members have the same chain of records, and `kctl audit verify` names a record that was changed.
+//! The audit log: all members have the same chain of records, and `kctl audit verify` names a
+//! record that was changed.
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::plugins;

@@ -1,4 +1,5 @@
-//! Members join and leave the control plane, and a cluster is restored from a backup, while Kong keeps running.
+//! Members join and leave the control plane, and a cluster is restored from a backup, while Kong
+//! keeps running.
 
 use std::path::{Path, PathBuf};
 

@@ -128,8 +128,8 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     let node = cluster.node("kong-2");
     let config = agent_config(&node);
 
-    // Beside a running agent sync changes nothing, and fails if something is missing. The agent is stopped with a
-    // signal here; otherwise it would repair the file during the check.
+    // Beside a running agent sync changes nothing, and fails if something is missing. The agent is
+    // stopped with a signal here; otherwise it would repair the file during the check.
     freeze(&node["agent_pid"]);
     let before = fs::read_to_string(str_field(&node, "conf")).unwrap();
     let output = sync(&config, &[]);

@@ -1,5 +1,5 @@
-//! `kctl doctor --local` on nodes that were broken on purpose: it reports the true cause first, and repairs it where it
-//! says so. `KCTL_TEST_KONG` names a real Kong to use instead of the stand-in.
+//! `kctl doctor --local` on nodes that were broken on purpose: it reports the true cause first, and
+//! repairs it where it says so. `KCTL_TEST_KONG` names a real Kong to use instead of the stand-in.
 //!
 //! In a finding, `can_fix` says that `--fix` repairs it, and `asks` that the repair needs `--yes`.
 

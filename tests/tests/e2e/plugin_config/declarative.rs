@@ -124,7 +124,8 @@ fn nested_plugins_are_adopted_in_linked_files() {
     }
     assert!(draft.exists());
 
-    // The file's owner restores an entry that kctl deleted. Kong gives it the same id, but kctl no longer manages it.
+    // The file's owner restores an entry that kctl deleted. Kong gives it the same id, but kctl no
+    // longer manages it.
     kctl_ok(
         &cluster,
         &format!(

@@ -1,5 +1,5 @@
-//! Plugins that were installed by hand: kctl finds them, adopts them without a change, and then upgrades and removes
-//! them like any other plugin.
+//! Plugins that were installed by hand: kctl finds them, adopts them without a change, and then
+//! upgrades and removes them like any other plugin.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,8 @@ use kctl_tests::cluster::Cluster;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-/// Installs a plugin by hand: files in a directory of the node's own, two lines in its kong.conf, prepare, reload.
-/// Returns the plugin's directory.
+/// Installs a plugin by hand: files in a directory of the node's own, two lines in its kong.conf,
+/// prepare, reload. Returns the plugin's directory.
 fn install_by_hand(cluster: &Cluster, node: &Value, sources: &Path, name: &str) -> PathBuf {
     let lua_root = cluster
         .temp()
@@ -112,7 +112,8 @@ fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
         .kctl(&["node", "adopt", "kong-1"])
         .fails_with("NOTHING_TO_ADOPT");
 
-    // From now on it is managed like any other plugin, but files that were installed by hand are never deleted.
+    // From now on it is managed like any other plugin, but files that were installed by hand are
+    // never deleted.
     let upgrade = plugins::working(cluster.temp(), "handmade", "2.0.0");
     cluster
         .kctl(&[
@@ -145,7 +146,8 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
         let first_report = unmanaged_plugins(&cluster, &id);
         let second_report = unmanaged_plugins(&cluster, &other_id);
 
-        // A report from between the edit of kong.conf and `kong prepare` has the name, but no digest.
+        // A report from between the edit of kong.conf and `kong prepare` has the name, but no
+        // digest.
         let has_files = |plugin: &Value| {
             plugin["name"] == "handmade"
                 && plugin["digest"]

@@ -1,4 +1,5 @@
-//! Several plugins in one command: either all of their operations begin or none, and each node reloads once for all.
+//! Several plugins in one command: either all of their operations begin or none, and each node
+//! reloads once for all.
 
 use std::path::PathBuf;
 
@@ -258,7 +259,8 @@ fn a_failed_install_rolls_the_whole_batch_back() {
     )
     .unwrap();
 
-    // The install fails in the third wave. By then, the first two waves have both of the other plugins.
+    // The install fails in the third wave. By then, the first two waves have both of the other
+    // plugins.
     let sources = [
         plugins::working(root, "alpha", "2.0.0"),
         plugins::working(root, "beta", "1.0.0"),

@@ -1,8 +1,8 @@
 //! Plugins in Go, under traffic.
 //!
-//! Such a plugin runs in a *server* process beside Kong, and a *keeper* process restarts that server.
-//! The test plugin, `my-auth`, *guards* the route `/r`: it rejects requests without the right key.
-//! A *wrong answer* is a request that passes without the key, or fails with it.
+//! Such a plugin runs in a *server* process beside Kong, and a *keeper* process restarts that
+//! server. The test plugin, `my-auth`, *guards* the route `/r`: it rejects requests without the
+//! right key. A *wrong answer* is a request that passes without the key, or fails with it.
 
 mod control_groups;
 mod failures;
@@ -41,7 +41,8 @@ fn start_cluster(nodes: usize, kong_version: &str) -> Option<Cluster> {
     Some(Cluster::start_with(1, nodes, &flags))
 }
 
-/// Like [`start_cluster`], with version 1.0.0 of the plugin on the route `/r`. Also returns the nodes.
+/// Like [`start_cluster`], with version 1.0.0 of the plugin on the route `/r`. Also returns the
+/// nodes.
 fn start_guarded_cluster(nodes: usize, version: &str) -> Option<(Cluster, Vec<Value>)> {
     let cluster = start_cluster(nodes, version)?;
     install(&cluster, "1.0.0", Mode::Good).ok();

@@ -1,12 +1,13 @@
-//! The handler's VERSION does not matter: a release has the version of its rockspec, and the agent verifies files and
-//! workers.
+//! The handler's VERSION does not matter: a release has the version of its rockspec, and the agent
+//! verifies files and workers.
 
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::plugins::{self, SCHEMA};
 
-/// A repository with `version` in its rockspec. `handler_version` is the expression for the handler's VERSION.
+/// A repository with `version` in its rockspec. `handler_version` is the expression for the
+/// handler's VERSION.
 fn write_repository(root: &Path, name: &str, version: &str, handler_version: &str) -> PathBuf {
     let handler =
         format!("-- {version}\nreturn {{ PRIORITY = 812, VERSION = {handler_version} }}\n");
@@ -61,7 +62,8 @@ fn a_computed_or_unchanged_handler_version_does_not_fail_an_install() {
         .ok();
 }
 
-/// In a shared tree, an upgrade replaces files in place, so the workers need a reload to load the new ones.
+/// In a shared tree, an upgrade replaces files in place, so the workers need a reload to load the
+/// new ones.
 #[test]
 fn files_that_are_replaced_in_place_are_loaded() {
     let cluster = Cluster::start(1, 1);

@@ -1,4 +1,5 @@
-//! `kctl plugin install`: every form of input, every kind of broken plugin, and killed processes during an install.
+//! `kctl plugin install`: every form of input, every kind of broken plugin, and killed processes
+//! during an install.
 
 use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::plugins::{self, BROKEN};
@@ -9,7 +10,8 @@ use serde_json::json;
 
 use crate::fixtures::exit_code;
 
-/// Packs the files of `kong/plugins/NAME` in `dir` into a rock or a tar.gz, depending on the extension of `destination`.
+/// Packs the files of `kong/plugins/NAME` in `dir` into a rock or a tar.gz, depending on the
+/// extension of `destination`.
 fn write_archive(dir: &std::path::Path, name: &str, destination: &std::path::Path) {
     let lua = dir.join("kong/plugins").join(name);
     let files = ["handler.lua", "schema.lua"].map(|f| (f, std::fs::read(lua.join(f)).unwrap()));

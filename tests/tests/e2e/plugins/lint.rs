@@ -259,7 +259,8 @@ fn the_sample_of_kctl_dev_has_no_warnings() {
     assert!(out.contains("0 errors, 0 warnings"), "{out}");
 }
 
-/// A plugin that never ends, takes all memory or exits is reported as a finding in its own file, within the time limit.
+/// A plugin that never ends, takes all memory or exits is reported as a finding in its own file,
+/// within the time limit.
 #[test]
 fn a_plugin_cannot_hang_or_crash_the_linter() {
     let temp = tempfile::tempdir().unwrap();
@@ -310,8 +311,8 @@ fn a_plugin_cannot_hang_or_crash_the_linter() {
     }
 }
 
-/// The sandbox loads the plugin's own modules. Copies of Kong's modules are ignored, and missing modules are listed as
-/// needs.
+/// The sandbox loads the plugin's own modules. Copies of Kong's modules are ignored, and missing
+/// modules are listed as needs.
 #[test]
 fn modules_beside_a_plugin_cause_no_errors() {
     let temp = tempfile::tempdir().unwrap();

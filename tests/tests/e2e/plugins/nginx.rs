@@ -1,4 +1,5 @@
-//! nginx settings that a plugin needs: kctl names them, sets them only on request, and removes them with the plugin.
+//! nginx settings that a plugin needs: kctl names them, sets them only on request, and removes them
+//! with the plugin.
 
 use std::fs;
 use std::path::Path;
@@ -58,7 +59,8 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     let before = confs(&cluster);
     let needy = plugins::with_shared_dict(root, "needy", "1.0.0", "my_cache", Some(DECLARATION));
 
-    // Without the flag kctl only names the setting. The install fails with Kong's error and leaves nothing behind.
+    // Without the flag kctl only names the setting. The install fails with Kong's error and leaves
+    // nothing behind.
     let output = install(&cluster, &needy, &[]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(output.stderr.contains(SETTING), "{output:?}");
@@ -96,7 +98,8 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     assert!(text.contains(SETTING), "{text}");
     assert!(text.contains("set by kctl"), "{text}");
 
-    // Another plugin with the same need shares the line. A plugin with a conflicting need changes nothing.
+    // Another plugin with the same need shares the line. A plugin with a conflicting need changes
+    // nothing.
     let second_plugin =
         plugins::with_shared_dict(root, "also", "1.0.0", "my_cache", Some(DECLARATION));
     install(&cluster, &second_plugin, &["--set-nginx"]).ok();

@@ -350,7 +350,8 @@ fn a_generated_plugin_can_be_installed() {
     assert!(output.stderr.contains("PLUGIN_BUNDLED"), "{output:?}");
 }
 
-/// A repository with a rockspec of the build type `kind`. The plugin's handler only exists after the build.
+/// A repository with a rockspec of the build type `kind`. The plugin's handler only exists after
+/// the build.
 fn write_buildable_repository(dir: &Path, kind: &str) -> PathBuf {
     let root = dir.join(kind);
     std::fs::create_dir_all(root.join("src")).unwrap();

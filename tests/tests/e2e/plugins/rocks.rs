@@ -21,8 +21,9 @@ use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::rocks::{TestRock, WebServer};
 use tempfile::TempDir;
 
-/// A user's home and working directory, without a cluster. Its configuration names the server in the directory `server`.
-/// Its proxy serves the directory `public` for all other hosts, so `http://luarocks.org` is that directory.
+/// A user's home and working directory, without a cluster. Its configuration names the server in
+/// the directory `server`. Its proxy serves the directory `public` for all other hosts, so
+/// `http://luarocks.org` is that directory.
 struct Home {
     directory: TempDir,
     proxy: WebServer,

@@ -96,7 +96,8 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
             .then_some(())
     });
 
-    // One node joins without the plugin. The other lists it, with files that were installed by hand.
+    // One node joins without the plugin. The other lists it, with files that were installed by
+    // hand.
     let (bare_home, bare_agent) = new_node(&cluster, "kong-bare");
     let (handmade_home, handmade_agent) = new_node(&cluster, "kong-handmade");
     let conf = handmade_home.join("kong.conf");

@@ -63,7 +63,8 @@ fn the_steps_of_a_removal_run_in_order() {
     let operation = until("the removal to end", || {
         let nodes = cluster.nodes();
 
-        // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
+        // Read in the reverse order of the steps: if a later step has begun, the earlier ones must
+        // be complete.
         let some_files_gone = nodes
             .iter()
             .any(|n| cluster.plugin_files(n, "golden").is_empty());

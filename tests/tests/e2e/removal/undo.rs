@@ -12,7 +12,8 @@ fn admin_url(cluster: &Cluster) -> String {
     cluster.nodes()[0]["admin"].as_str().unwrap().to_owned()
 }
 
-/// Enables `plugin` globally, on a service and on a route, with various fields. Returns the entities.
+/// Enables `plugin` globally, on a service and on a route, with various fields. Returns the
+/// entities.
 fn configure(cluster: &Cluster, plugin: &str) -> Vec<Value> {
     let send = |method, path: &str, body| {
         let (code, answer) =
@@ -150,7 +151,8 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(output.stderr.contains("OPERATION_ENDED"), "{output:?}");
 
-    // An entity whose route was deleted cannot be restored. kctl reports Kong's reason and restores the others.
+    // An entity whose route was deleted cannot be restored. kctl reports Kong's reason and restores
+    // the others.
     let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
     cluster.wait_for_reason(&id, "CANARY_PAUSED");
     let route_entity = before.iter().find(|e| !e["route"].is_null()).unwrap();
@@ -350,7 +352,8 @@ fn versions_can_be_undone_pinned_and_unpinned() {
 
     undo(&[]).ok();
     assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
-    // A second undo restores the version from before the first. `--to` names a revision, which must exist.
+    // A second undo restores the version from before the first. `--to` names a revision, which must
+    // exist.
     undo(&[]).ok();
     assert!(is_loaded_everywhere(&cluster, "golden", "2.0.0"));
 

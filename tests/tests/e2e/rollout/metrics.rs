@@ -125,7 +125,8 @@ fn the_enabled_nodes_never_dip_during_an_upgrade_and_it_is_counted_once() {
         wait_for_metrics(&cluster, &member, &expected_counts);
     }
 
-    // The former leader replays its log and starts at 0. The others keep their counts under the new leader.
+    // The former leader replays its log and starts at 0. The others keep their counts under the new
+    // leader.
     stop(&leader["pid"]);
     let _restarted = Daemon::member(&cluster.member_config(leader["id"].as_u64().unwrap()));
     wait_for_metrics(

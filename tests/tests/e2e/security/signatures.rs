@@ -176,7 +176,8 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
             &path(&format!("{name}.key")),
         ]);
 
-        // minisign verifies kctl's signature, and replaces it with its own, which kctl then accepts.
+        // minisign verifies kctl's signature, and replaces it with its own, which kctl then
+        // accepts.
         fs::write(
             path("statement"),
             format!("{name} {}\n", report["digest"].as_str().unwrap()),

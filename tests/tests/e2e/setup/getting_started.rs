@@ -1,8 +1,9 @@
-//! Runs the commands of `docs/getting-started.md` and of the README's example, and compares what they print with what
-//! the pages show.
+//! Runs the commands of `docs/getting-started.md` and of the README's example, and compares what
+//! they print with what the pages show.
 //!
-//! An `sh` block holds commands, and a `text` block after it holds their output. In a `console` block, commands start
-//! with `$ `. In the output, `…` stands for any text within a line, and a line of only `…` for any number of lines.
+//! An `sh` block holds commands, and a `text` block after it holds their output. In a `console`
+//! block, commands start with `$ `. In the output, `…` stands for any text within a line, and a
+//! line of only `…` for any number of lines.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -17,11 +18,13 @@ const README: &str = include_str!("../../../../README.md");
 
 /// The command that starts the cluster. For a real Kong, the test adds options to it.
 const START: &str = "kctl dev --detach";
-/// The one command that the test skips. It links the executable that is already built to the same place.
+/// The one command that the test skips. It links the executable that is already built to the same
+/// place.
 const BUILD: &str = "cargo build --locked --bin kctl\n";
 /// The line that the script prints after each step.
 const END_OF_STEP: &str = "--- end of step ---\n";
-/// The time limit for a whole page, in seconds. It ends a loop that waits for a response that never comes.
+/// The time limit for a whole page, in seconds. It ends a loop that waits for a response that never
+/// comes.
 const TIME_LIMIT: &str = "300";
 
 /// Commands, and the output that the page shows for them.
@@ -92,7 +95,8 @@ fn lines_match(expected: &[&str], actual: &[&str]) -> bool {
     }
 }
 
-/// Compares the output with the page. White space at the end of a line, and empty lines, do not count.
+/// Compares the output with the page. White space at the end of a line, and empty lines, do not
+/// count.
 fn output_matches(expected: &str, actual: &str) -> bool {
     let [expected, actual] = [expected, actual].map(|text| {
         text.lines()
@@ -103,7 +107,8 @@ fn output_matches(expected: &str, actual: &str) -> bool {
     lines_match(&expected, &actual)
 }
 
-/// A temporary directory that serves as the reader's clone, `HOME` and `TMPDIR`. Dropping it stops its clusters.
+/// A temporary directory that serves as the reader's clone, `HOME` and `TMPDIR`. Dropping it stops
+/// its clusters.
 struct Home(TempDir);
 
 impl Home {
@@ -133,7 +138,8 @@ impl Home {
             .collect()
     }
 
-    /// Runs a script until its first failing command. Standard error is part of `out`, as in a terminal.
+    /// Runs a script until its first failing command. Standard error is part of `out`, as in a
+    /// terminal.
     fn bash(&self, script: &str) -> KctlOutput {
         let mut command = Command::new("timeout");
         command
@@ -168,7 +174,8 @@ impl Drop for Home {
     }
 }
 
-/// Runs `setup` and then all steps of `markdown` in one shell, and checks their exit codes and output.
+/// Runs `setup` and then all steps of `markdown` in one shell, and checks their exit codes and
+/// output.
 fn assert_page_works(setup: &str, markdown: &str) {
     let steps = parse_steps(markdown);
     let mut script = setup.to_owned();

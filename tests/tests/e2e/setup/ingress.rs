@@ -1,8 +1,8 @@
 //! Nodes whose configuration comes from the Kong Ingress Controller, which a test double plays.
 //!
-//! The controller turns Kubernetes objects, such as a KongPlugin, into a configuration that it posts
-//! to each pod. kctl cannot delete these objects. So before a pod drops a plugin, kctl names the
-//! `kubectl` command, and waits until the posted configuration no longer uses the plugin.
+//! The controller turns Kubernetes objects, such as a KongPlugin, into a configuration that it
+//! posts to each pod. kctl cannot delete these objects. So before a pod drops a plugin, kctl names
+//! the `kubectl` command, and waits until the posted configuration no longer uses the plugin.
 
 mod controller;
 
@@ -55,7 +55,8 @@ fn start_install(cluster: &Cluster, plugin: &Path, extra_args: &[&str]) -> Strin
     )
 }
 
-/// Waits until the operation waits for `reason`, with `expected_text` in its message. Returns that entry.
+/// Waits until the operation waits for `reason`, with `expected_text` in its message. Returns that
+/// entry.
 fn wait_for_reason(cluster: &Cluster, id: &str, reason: &str, expected_text: &str) -> Value {
     until(
         &format!("{id} to wait with {reason}: {expected_text}"),
@@ -74,7 +75,8 @@ fn assert_ends_as(cluster: &Cluster, id: &str, phase: &str) {
     assert_eq!(operation["phase"], phase, "{operation:#}");
 }
 
-/// Starts a removal that pauses after its first pod. Returns its id and the pod that still has the plugin.
+/// Starts a removal that pauses after its first pod. Returns its id and the pod that still has the
+/// plugin.
 fn remove_from_first(cluster: &Cluster) -> (String, Value) {
     let id = start_operation(
         cluster,

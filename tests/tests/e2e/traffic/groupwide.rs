@@ -127,7 +127,8 @@ fn without_the_check_a_harmful_configuration_stays() {
 fn changes_that_make_another_plugin_throw_are_taken_back() {
     let LiveRoute { cluster, .. } =
         &LiveRoute::start(2, &access_phase("kong.ctx.shared.user = { id = 1 }"));
-    // `needy` reads a value that the first plugin stores. Removing or renaming that value breaks it.
+    // `needy` reads a value that the first plugin stores. Removing or renaming that value breaks
+    // it.
     let dependent_code = "function Handler:log() return kong.ctx.shared.user.id end";
     cluster
         .install(&plugins::with_code(

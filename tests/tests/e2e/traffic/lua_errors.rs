@@ -1,5 +1,5 @@
-//! Plugins that load and throw on requests. The route's upstream is down throughout, so every request logs an error
-//! that is not the plugin's.
+//! Plugins that load and throw on requests. The route's upstream is down throughout, so every
+//! request logs an error that is not the plugin's.
 
 use std::fs;
 use std::path::Path;
@@ -124,7 +124,8 @@ fn only_new_errors_of_the_plugin_itself_count() {
     cluster.install(&other).ok();
     attach(&cluster, "angry");
 
-    // Waiting for the route left some 404s in the log. Among few requests, they would make the upstream's 502s look new.
+    // Waiting for the route left some 404s in the log. Among few requests, they would make the
+    // upstream's 502s look new.
     let _clients = start_clients(&cluster.nodes());
     wait_for_errors_on(&cluster, 1);
 

@@ -104,7 +104,8 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
     );
     until_all_answer(&nodes, 200);
 
-    // Opening a FIFO blocks the worker, which then answers neither the Admin API nor a signal to exit.
+    // Opening a FIFO blocks the worker, which then answers neither the Admin API nor a signal to
+    // exit.
     let blocking_code = access_phase(
         "if kong.request.get_query_arg('key') then io.open(ngx.config.prefix() .. '/never') end",
     );

@@ -3,7 +3,8 @@
 //! tests/released has an archive from each release: the stores of three members, the state of
 //! their agents, a backup, and what that release's commands printed.
 //!
-//! The certificates and tokens in the data are never compared with the clock, so the tests outlive them.
+//! The certificates and tokens in the data are never compared with the clock, so the tests outlive
+//! them.
 
 mod local;
 mod protocol;
@@ -61,7 +62,8 @@ impl ReleaseArchive {
         serde_json::from_slice(&fs::read(self.path(name)).unwrap()).unwrap()
     }
 
-    /// Starts the members on their stores, and waits until each has replayed its log up to the entry of the backup.
+    /// Starts the members on their stores, and waits until each has replayed its log up to the
+    /// entry of the backup.
     async fn start_members(&self) -> Vec<(Consensus, Vault)> {
         let network = Arc::new(InMemoryNetwork::new());
         let mut members = Vec::new();
@@ -179,7 +181,8 @@ impl Network for InMemoryNetwork {
     }
 }
 
-/// Checks that `current` has every field of `recorded`, with the same name and value. It may have more.
+/// Checks that `current` has every field of `recorded`, with the same name and value. It may have
+/// more.
 fn assert_no_field_lost(recorded: &Value, current: &impl Serialize, location: &str) {
     match (recorded, serde_json::to_value(current).unwrap()) {
         (Value::Object(recorded), Value::Object(current)) => {

@@ -1,4 +1,5 @@
-//! A simulated agent's change of Kong, one step at a time: write kong.conf, prepare, reload, verify.
+//! A simulated agent's change of Kong, one step at a time: write kong.conf, prepare, reload,
+//! verify.
 //!
 //! If the verification fails, the agent takes the same steps back to the plugins that it verified
 //! last. These are the steps of the product's gateway, and the agent can be killed between any two.

@@ -1,7 +1,9 @@
 //! Checks what an agent did to its node: reloads, deleted files, and changes of entities.
 //!
-//! - I1: files stay while a worker may need them, and a removal deletes none before its unload barrier.
-//! - I2: a removal goes from entities, to nodes with an Admin API, to other nodes. An abort reverses that.
+//! - I1: files stay while a worker may need them, and a removal deletes none before its unload
+//!   barrier.
+//! - I2: a removal goes from entities, to nodes with an Admin API, to other nodes. An abort
+//!   reverses that.
 //! - I8: two specs of one generation are equal.
 //! - I9: only recorded and saved entities are deleted or re-created.
 //! - I14: plugins that kctl does not manage stay.
@@ -287,7 +289,8 @@ fn check_recreated_entity(plugin: &PluginName, snapshot: &Snapshot<'_>) -> Check
     })
 }
 
-/// Nodes that the operation dispatched to disable or enable the plugin, and whose Kong runs without it.
+/// Nodes that the operation dispatched to disable or enable the plugin, and whose Kong runs without
+/// it.
 fn nodes_lacking_plugin<'a>(
     operation: &'a Operation,
     snapshot: &'a Snapshot<'_>,

@@ -11,7 +11,8 @@ use crate::node::Node;
 use crate::world::now_ms;
 
 impl Person {
-    /// Waits until every node, and the control plane's view of it, matches the results of the ended operations.
+    /// Waits until every node, and the control plane's view of it, matches the results of the ended
+    /// operations.
     pub(super) async fn wait_for_convergence(&mut self) -> Result<(), Violation> {
         let since = now_ms();
         loop {
@@ -40,7 +41,8 @@ impl Person {
         }
     }
 
-    /// Describes the first difference from the expected state. `reported` is the control plane's release.
+    /// Describes the first difference from the expected state. `reported` is the control plane's
+    /// release.
     fn find_difference(&self, reported: Option<Digest>) -> Option<String> {
         let mut world = self.world();
         let installed = world.expectation(&self.plugin).installed;
@@ -74,7 +76,8 @@ impl Person {
             })
     }
 
-    /// Whether the node runs, lists and stores exactly `release`, or with `None` nothing of the plugin.
+    /// Whether the node runs, lists and stores exactly `release`, or with `None` nothing of the
+    /// plugin.
     fn has_converged(&self, node: &Node, release: Option<Digest>) -> bool {
         let loaded = node.loaded.get(&self.plugin).copied().flatten();
         node.is_up

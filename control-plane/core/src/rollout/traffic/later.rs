@@ -1,7 +1,7 @@
 //! Finds harm outside of a watch, for `kctl status` and for the urgency of an undo.
 //!
-//! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after a
-//! change, that is a reload or a revision of configurations. Nothing here rolls a change back.
+//! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
+//! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
 
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::format_latency;
@@ -125,8 +125,8 @@ fn find_rises(
         .max(last_change)
         .max(now.minus_ms(MAX_ANSWER_AGE_MS));
 
-    // Compare the present with the time before each change. The baseline of the last one alone would
-    // already contain the harm of an earlier one.
+    // Compare the present with the time before each change. The baseline of the last one alone
+    // would already contain the harm of an earlier one.
     let mut rises: Vec<Failure> = Vec::new();
     for at in changes {
         for finding in verdict::judge(Change {

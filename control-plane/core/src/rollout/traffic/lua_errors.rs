@@ -28,8 +28,8 @@ pub(crate) fn plugin_errors(status: &NodeStatus) -> impl Iterator<Item = &LuaErr
         .filter(|error| has_plugin(error))
 }
 
-/// Whether the error names its plugin. Kong 3 logs the error of a timer without a stack, so an error
-/// that a library raises there may belong to any plugin.
+/// Whether the error names its plugin. Kong 3 logs the error of a timer without a stack, so an
+/// error that a library raises there may belong to any plugin.
 pub(super) fn has_plugin(error: &LuaError) -> bool {
     !error.plugin.is_empty()
 }

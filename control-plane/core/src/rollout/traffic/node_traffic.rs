@@ -3,8 +3,8 @@
 //! [`NodeTraffic::judge`] runs the statistics of [`verdict`] on the node's timeline. It also finds
 //! *side effects*: uncaught errors that other plugins began to throw with the change.
 //!
-//! An agent reports times by its own clock. The leader aligns the two clocks by taking the end of the
-//! timeline to be the moment at which it arrived.
+//! An agent reports times by its own clock. The leader aligns the two clocks by taking the end of
+//! the timeline to be the moment at which it arrived.
 
 use std::ops::Range;
 
@@ -197,9 +197,9 @@ impl<'a> NodeTraffic<'a> {
         })
     }
 
-    /// Quotes the most frequent relevant line that plugins have logged since `since`, as a clause to
-    /// append to a message; empty if there is none. The quote has only the words that all such log
-    /// entries share, so it reveals nothing of a single request.
+    /// Quotes the most frequent relevant line that plugins have logged since `since`, as a clause
+    /// to append to a message; empty if there is none. The quote has only the words that all such
+    /// log entries share, so it reveals nothing of a single request.
     pub fn quote_log(&self, since: Timestamp, is_relevant: impl Fn(&LuaError) -> bool) -> String {
         let most_frequent = self
             .report
@@ -219,8 +219,8 @@ impl<'a> NodeTraffic<'a> {
         )
     }
 
-    /// Whether the error began with the change. Occurrences during an earlier change that was reverted
-    /// do not make it an old error, or the second try of a harmful change would pass.
+    /// Whether the error began with the change. Occurrences during an earlier change that was
+    /// reverted do not make it an old error, or the second try of a harmful change would pass.
     fn is_new_error(&self, state: &ClusterState, error: &LuaError, changed_at: Timestamp) -> bool {
         let Some(series) = self.series(error) else {
             return false;
@@ -235,8 +235,8 @@ impl<'a> NodeTraffic<'a> {
             || self.is_in_reverted_change(state, earlier, changed_at)
     }
 
-    /// Whether the errors stopped when an earlier change was reverted, and came back with this change.
-    /// If it follows within seconds, the agent reports both as one series.
+    /// Whether the errors stopped when an earlier change was reverted, and came back with this
+    /// change. If it follows within seconds, the agent reports both as one series.
     fn has_returned(
         &self,
         state: &ClusterState,

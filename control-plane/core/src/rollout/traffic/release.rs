@@ -1,7 +1,8 @@
 //! Judges the traffic of each node that has loaded the release of an install or upgrade.
 //!
-//! [`ReleaseTraffic`] finds out when each node loaded the release, chooses the *peers* that the node is
-//! compared with, and applies `--accept` to the findings. [`super::wave`] acts on the result.
+//! [`ReleaseTraffic`] finds out when each node loaded the release, chooses the *peers* that the
+//! node is compared with, and applies `--accept` to the findings. [`super::wave`] acts on the
+//! result.
 
 use std::collections::BTreeMap;
 
@@ -98,8 +99,8 @@ impl<'a> ReleaseTraffic<'a> {
         let peers = self.peers_of(node);
         let mut findings = traffic.judge(self.state, &self.operation.group, *loaded_at, peers);
 
-        // Without peers, an upstream's outage looks like harm. So a rise over its own baseline alone
-        // does not fail a node that has passed its wave.
+        // Without peers, an upstream's outage looks like harm. So a rise over its own baseline
+        // alone does not fail a node that has passed its wave.
         if peers.is_empty() && !self.is_in_current_wave(node) {
             for finding in &mut findings {
                 if !matches!(finding.harm, Harm::Crashes | Harm::Throws) {
@@ -171,8 +172,8 @@ impl<'a> ReleaseTraffic<'a> {
     }
 }
 
-/// Finds the entry with which each node was first told to enable the release. A retry does not count,
-/// because it finds the release loaded.
+/// Finds the entry with which each node was first told to enable the release. A retry does not
+/// count, because it finds the release loaded.
 fn find_first_dispatches(operation: &Operation) -> BTreeMap<&NodeId, &NodeStep> {
     let waves = operation
         .steps

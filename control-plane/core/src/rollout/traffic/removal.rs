@@ -1,9 +1,9 @@
 //! Watches the traffic during a removal: briefly after the plugin's configurations are deleted, and
 //! after each wave that drops the plugin.
 //!
-//! Other plugins may need what the removed one did. So the leader aborts the removal if they begin to
-//! throw errors, or if workers crash. Other statuses and another latency are often what a removal is
-//! for, so its summary only reports them.
+//! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
+//! to throw errors, or if workers crash. Other statuses and another latency are often what a
+//! removal is for, so its summary only reports them.
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
@@ -100,7 +100,8 @@ pub(in crate::rollout) fn check_watch_after_detach(
     None
 }
 
-/// Returns the wait for a busy node of the wave that has not served enough requests without the plugin.
+/// Returns the wait for a busy node of the wave that has not served enough requests without the
+/// plugin.
 pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     if wave.kind != StepKind::Disable || watched_since(round.operation).is_none() {
         return None;

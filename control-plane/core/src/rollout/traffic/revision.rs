@@ -29,7 +29,8 @@ use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::operation::TrafficCheck;
 
-/// A revision may wait long before it is written. The writing itself is taken to last at most this long.
+/// A revision may wait long before it is written. The writing itself is taken to last at most this
+/// long.
 const MAX_WRITING_MS: u64 = 30_000;
 /// A watch waits at most this long for a node's database.
 const MAX_OUTAGE_MS: u64 = 300_000;
@@ -39,8 +40,8 @@ pub(in crate::rollout) enum Progress {
     Over(WatchOutcome),
 }
 
-/// Decides whether the revision's watch goes on. Returns `None` unless Kong has the revision and its
-/// watch has no outcome yet.
+/// Decides whether the revision's watch goes on. Returns `None` unless Kong has the revision and
+/// its watch has no outcome yet.
 pub(in crate::rollout) fn evaluate_watch(
     state: &ClusterState,
     fleet: &Fleet,
@@ -90,7 +91,8 @@ pub(in crate::rollout) fn evaluate_watch(
     })
 }
 
-/// The facts about a watch without an outcome. Each `check_` method returns a reason to wait, if any.
+/// The facts about a watch without an outcome. Each `check_` method returns a reason to wait, if
+/// any.
 struct OpenWatch<'a> {
     state: &'a ClusterState,
     fleet: &'a Fleet,
@@ -114,14 +116,14 @@ impl<'a> OpenWatch<'a> {
             .collect()
     }
 
-    /// Judges all answers since the change, and then only those since every worker has the revision:
-    /// until then, workers without it thin out a rise.
+    /// Judges all answers since the change, and then only those since every worker has the
+    /// revision: until then, workers without it thin out a rise.
     fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
         let changed_at = self.changed_at;
         let mut findings = traffic.judge(self.state, self.group, changed_at, &[]);
 
-        // No reload marks the change in the timeline, so the slice around it grows with age. Without
-        // that slice, the baseline would lose its last seconds.
+        // No reload marks the change in the timeline, so the slice around it grows with age.
+        // Without that slice, the baseline would lose its last seconds.
         let baseline_end = traffic
             .history
             .spans()
@@ -212,7 +214,8 @@ impl<'a> OpenWatch<'a> {
             return None;
         }
 
-        // Most workers had the revision well before `served_at`, so the delay counts as watched time.
+        // Most workers had the revision well before `served_at`, so the delay counts as watched
+        // time.
         let remaining_ms = WATCH_MS
             .saturating_sub(self.config_delay_ms())
             .max(BRIEF_WATCH_MS);
@@ -264,8 +267,8 @@ impl<'a> OpenWatch<'a> {
             .find_map(|traffic| database::check_outage(self.fleet, traffic.node, self.now))
     }
 
-    /// When all workers of the busy nodes have the revision. The delay starts over after an outage of
-    /// the database.
+    /// When all workers of the busy nodes have the revision. The delay starts over after an outage
+    /// of the database.
     fn served_at(&self) -> Timestamp {
         let readable_at = self
             .busy_nodes

@@ -1,8 +1,8 @@
 //! Words the sentence that tells the user what was checked on traffic, and what could not be.
 //!
-//! The sentence is a list of clauses, such as "250 requests, no errors; 2 probes passed". The leader
-//! appends it to the summary of each wave, where it covers all waves so far. It is replicated with
-//! the wave's barrier, from feature level 5 also as a field of its own.
+//! The sentence is a list of clauses, such as "250 requests, no errors; 2 probes passed". The
+//! leader appends it to the summary of each wave, where it covers all waves so far. It is
+//! replicated with the wave's barrier, from feature level 5 also as a field of its own.
 
 mod measurements;
 mod watches;

@@ -18,11 +18,12 @@
 //! - `shares`: the shares of answers with 5xx and 4xx
 //! - `time`: the latency of requests
 //!
-//! A rise of a share or of latency is [`Certainty::Clear`] only if it is large, beyond chance, absent
-//! on the peers, and lasting. So a cold cache or a single hiccup fails no node.
+//! A rise of a share or of latency is [`Certainty::Clear`] only if it is large, beyond chance,
+//! absent on the peers, and lasting. So a cold cache or a single hiccup fails no node.
 //!
 //! The thresholds trade false alarms against missed harm. `tests/core/verdict.rs` measures both in
-//! seeded rollouts, and `docs/traffic.md` quotes its results: check them when you change a threshold.
+//! seeded rollouts, and `docs/traffic.md` quotes its results: check them when you change a
+//! threshold.
 
 mod crashes;
 mod shares;
@@ -131,8 +132,8 @@ impl<'a> Change<'a> {
 pub fn judge(change: Change<'_>) -> Vec<Finding> {
     let mut findings = Vec::from_iter(crashes::find_crashes(change));
 
-    // After a fix, requests that used to fail early reach other plugins and upstreams. The errors and
-    // the latency that they meet there are not the fault of the fix.
+    // After a fix, requests that used to fail early reach other plugins and upstreams. The errors
+    // and the latency that they meet there are not the fault of the fix.
     if !has_success_rate_risen(change.node, change.at) {
         findings.extend(shares::find_server_errors(change));
         findings.extend(shares::find_rejections(change));

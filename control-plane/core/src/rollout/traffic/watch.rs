@@ -1,10 +1,11 @@
-//! The rules of a *watch*: for how long a wave waits for traffic on a node that has loaded a release,
-//! and which nodes it is compared with.
+//! The rules of a *watch*: for how long a wave waits for traffic on a node that has loaded a
+//! release, and which nodes it is compared with.
 //!
 //! A watch ends after [`WATCH_REQUESTS`] requests or at its time limit, whichever comes first.
 //! Suspected harm extends it to [`WATCH_MS`].
 //!
-//! The rules take plain values, so that the seeded rollouts of `tests/core/verdict.rs` can run them.
+//! The rules take plain values, so that the seeded rollouts of `tests/core/verdict.rs` can run
+//! them.
 
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
@@ -55,8 +56,8 @@ impl WatchProgress {
                 .is_none_or(|requests| requests < WATCH_REQUESTS)
     }
 
-    /// The comparison ends at the peers' last reports. So a suspicion also waits until a silent peer
-    /// reports again or drops out of the comparison.
+    /// The comparison ends at the peers' last reports. So a suspicion also waits until a silent
+    /// peer reports again or drops out of the comparison.
     fn can_be_extended(self) -> bool {
         self.watched_ms < WATCH_MS || self.has_lagging_peer
     }

@@ -1,7 +1,7 @@
 //! Acts on the traffic during the waves of an install or upgrade.
 //!
-//! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed. Nodes stay
-//!   watched until the operation ends, so harm in an earlier wave stops a later one.
+//! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed. Nodes
+//!   stay watched until the operation ends, so harm in an earlier wave stops a later one.
 //! - [`check_watches`] delays a wave until each of its nodes was watched for long enough.
 //!
 //! The log needs no command of its own for this. Harm becomes an ordinary failure of a node, and a
@@ -313,16 +313,16 @@ pub(super) fn is_plugin_in_use(round: &PlanningRound<'_>) -> bool {
         {
             return true;
         }
-        // A running Kong has a version only if its Admin API answered. The version of a stopped Kong
-        // comes from its disk, and proves nothing.
+        // A running Kong has a version only if its Admin API answered. The version of a stopped
+        // Kong comes from its disk, and proves nothing.
         is_usage_known |=
             kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty();
     }
     !is_usage_known
 }
 
-/// The statuses of all nodes in the group's hybrid Kong cluster, if it has one. The configurations of
-/// data planes are known to their control plane, which may be in another group.
+/// The statuses of all nodes in the group's hybrid Kong cluster, if it has one. The configurations
+/// of data planes are known to their control plane, which may be in another group.
 fn hybrid_cluster_statuses<'a>(
     round: &PlanningRound<'a>,
 ) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {

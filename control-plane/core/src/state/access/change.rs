@@ -1,4 +1,5 @@
-//! Applies the commands that turn encryption on, create, use and revoke tokens, and rotate authorities.
+//! Applies the commands that turn encryption on, create, use and revoke tokens, and rotate
+//! authorities.
 
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -11,10 +12,12 @@ use crate::state::rejections::outdated;
 
 /// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
 const RESERVED_FOR_LOGINS: usize = 100;
-/// How long ended tokens are kept. A script that still uses one gets an error that says what happened to it.
+/// How long ended tokens are kept. A script that still uses one gets an error that says what
+/// happened to it.
 const ENDED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 
-/// Stores a new token unless the cluster has `limit` valid ones, and forgets tokens that ended long ago.
+/// Stores a new token unless the cluster has `limit` valid ones, and forgets tokens that ended long
+/// ago.
 fn create_token(
     state: &mut ClusterState,
     at: LogStamp,

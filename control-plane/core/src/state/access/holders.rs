@@ -1,9 +1,9 @@
-//! Decides whether the holder of a valid certificate still belongs to the cluster. The records of members and nodes take the place
-//! of a revocation list.
+//! Decides whether the holder of a valid certificate still belongs to the cluster. The records of
+//! members and nodes take the place of a revocation list.
 //!
-//! Each *installation* of an agent has a random nonce. A node's certificate has the hash of that nonce, and
-//! is accepted while the node is registered with that installation. An expired certificate is verified as
-//! of its last valid moment, and allows only the call `Renew`.
+//! Each *installation* of an agent has a random nonce. A node's certificate has the hash of that
+//! nonce, and is accepted while the node is registered with that installation. An expired
+//! certificate is verified as of its last valid moment, and allows only the call `Renew`.
 
 use kctl_shared::certificate::{Holder, Subject};
 use kctl_shared::codes::Code;
@@ -22,7 +22,8 @@ fn revoked(node: &NodeId, why: &str) -> Fault {
     .hint("let the node join again: kctl node token create")
 }
 
-/// Rejects removed members, decommissioned nodes, and every installation of a node except the registered one.
+/// Rejects removed members, decommissioned nodes, and every installation of a node except the
+/// registered one.
 ///
 /// # Errors
 /// `CERTIFICATE_REVOKED`.
@@ -59,7 +60,8 @@ pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> 
     }
 }
 
-/// Checks what an agent says about itself when it connects, against its certificate and its join token.
+/// Checks what an agent says about itself when it connects, against its certificate and its join
+/// token.
 ///
 /// # Errors
 /// `CERTIFICATE_REVOKED`, `WRONG_GROUPING`.
@@ -88,8 +90,8 @@ pub fn check_agent(
         };
     }
 
-    // A new installation may take the id of a decommissioned node without approval, so it needs a token of its own. A cluster
-    // without an authority has no such tokens.
+    // A new installation may take the id of a decommissioned node without approval, so it needs a
+    // token of its own. A cluster without an authority has no such tokens.
     let replaces_decommissioned_node = state.gone.get(node).is_some_and(|gone| gone.nonce != nonce);
     if replaces_decommissioned_node && !has_joined_with_token && state.access.issuer().is_some() {
         return Err(revoked(node, "the node was decommissioned"));

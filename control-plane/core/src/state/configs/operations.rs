@@ -1,11 +1,11 @@
 //! Decides what an operation on a plugin means for the plugin's managed configurations.
 //!
-//! - They are *suspended* while nodes may lack the plugin: from the start of a removal, and during a
-//!   first install. Agents then leave them alone.
-//! - They are *outdated* if the plugin was removed and installed again since their revision. Only an
-//!   undo of a removal brings configurations back; a new install does not.
-//! - An operation is *finishing* after its last step, while agents write its configurations back, or
-//!   fit them to the schema of the release that now runs.
+//! - They are *suspended* while nodes may lack the plugin: from the start of a removal, and during
+//!   a first install. Agents then leave them alone.
+//! - They are *outdated* if the plugin was removed and installed again since their revision. Only
+//!   an undo of a removal brings configurations back; a new install does not.
+//! - An operation is *finishing* after its last step, while agents write its configurations back,
+//!   or fit them to the schema of the release that now runs.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +35,8 @@ pub fn suspended_plugins(state: &ClusterState, group: &Group) -> BTreeSet<String
         .collect()
 }
 
-/// Whether a revision from `at` has the configurations of `plugin` from before its last removal, and the plugin was installed
-/// again without them. An undo of the removal brings them back.
+/// Whether a revision from `at` has the configurations of `plugin` from before its last removal,
+/// and the plugin was installed again without them. An undo of the removal brings them back.
 pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
     let reinstalled =
         reinstalled_at(group, plugin).or(group.configs.reinstalled.get(plugin).copied());
@@ -59,8 +59,8 @@ fn history_of<'a>(group: &'a Group, plugin: &str) -> &'a [Revision] {
     entry.map_or(&[], |(_, revisions)| revisions)
 }
 
-/// Whether the configurations of `plugin` must be left alone: the plugin is being removed, installed for the first time,
-/// or was removed.
+/// Whether the configurations of `plugin` must be left alone: the plugin is being removed,
+/// installed for the first time, or was removed.
 pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
     let Some((_, installed)) = group
         .plugins
@@ -89,7 +89,8 @@ pub(in crate::state) fn has_managed_configs(state: &ClusterState, operation: &Op
         })
 }
 
-/// After an operation's last step, asks for a new comparison of the plugin's configurations if they may have to change.
+/// After an operation's last step, asks for a new comparison of the plugin's configurations if they
+/// may have to change.
 pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get(id) else {
         return;
@@ -112,7 +113,8 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
     }
 }
 
-/// The release that the configurations were last fitted to, if they return with this operation or their schema may change.
+/// The release that the configurations were last fitted to, if they return with this operation or
+/// their schema may change.
 fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
     let rolls_back = operation.phase == Phase::RollingBack;
     match operation.kind {
@@ -133,8 +135,8 @@ fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
     }
 }
 
-/// Ends the operation's wait for configurations, and remembers a reinstall. Call it after the plugin's
-/// history has the result of the operation.
+/// Ends the operation's wait for configurations, and remembers a reinstall. Call it after the
+/// plugin's history has the result of the operation.
 pub(in crate::state) fn end_operation(state: &mut ClusterState, operation: &Operation) {
     let Some(group) = state.groups.get_mut(&operation.group) else {
         return;

@@ -1,9 +1,11 @@
-//! `abort`: returns to the state before the operation. A removal that has changed nothing yet just ends. Later it
-//! restores what it took away. Once it has begun to delete files, it cannot be aborted.
+//! `abort`: returns to the state before the operation. A removal that has changed nothing yet just
+//! ends. Later it restores what it took away. Once it has begun to delete files, it cannot be
+//! aborted.
 //!
-//! A removal has changed nothing if it has recorded no entity and disabled no node. Otherwise the nodes get the plugin
-//! back, those with an Admin API last. Then the step *attach* re-creates the recorded entities. The applier gets a new
-//! grant without deletions, and attaching begins once it has reported under that grant.
+//! A removal has changed nothing if it has recorded no entity and disabled no node. Otherwise the
+//! nodes get the plugin back, those with an Admin API last. Then the step *attach* re-creates the
+//! recorded entities. The applier gets a new grant without deletions, and attaching begins once it
+//! has reported under that grant.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +54,8 @@ pub(super) fn abort(
     )
 }
 
-/// Interrupts the operation at step `from` because of `error`, and continues with the `steps` that undo it.
+/// Interrupts the operation at step `from` because of `error`, and continues with the `steps` that
+/// undo it.
 pub(in crate::state) fn roll_back(
     state: &mut ClusterState,
     at: LogStamp,
@@ -67,7 +70,8 @@ pub(in crate::state) fn roll_back(
     ensure_reversible(operation)?;
     batch::check_may_roll_back(state, operation)?;
 
-    // The leader expanded the steps from an earlier state, so check that they still undo the operation.
+    // The leader expanded the steps from an earlier state, so check that they still undo the
+    // operation.
     let are_steps_valid = if operation.kind == OperationKind::Remove {
         is_valid_compensation(state, operation, &steps)
     } else {
@@ -79,8 +83,8 @@ pub(in crate::state) fn roll_back(
         )));
     }
 
-    // With no step to undo, the operation ends at once. But agents take managed configurations out of
-    // declarative files without a step, and then the operation must wait for those to return.
+    // With no step to undo, the operation ends at once. But agents take managed configurations out
+    // of declarative files without a step, and then the operation must wait for those to return.
     let awaits_declarative_files = state.has_configs_in_files(&operation.group)
         && configs::has_managed_configs(state, operation);
     let ends_at_once = steps.is_empty() && !awaits_declarative_files;
@@ -132,9 +136,9 @@ fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Whether `steps` undo the removal completely. Exactly the nodes that may have dropped the plugin get it back, those
-/// with an Admin API last, because an Admin API must not accept configuration that some node cannot run. Then all
-/// entities that may have been deleted are re-created.
+/// Whether `steps` undo the removal completely. Exactly the nodes that may have dropped the plugin
+/// get it back, those with an Admin API last, because an Admin API must not accept configuration
+/// that some node cannot run. Then all entities that may have been deleted are re-created.
 fn is_valid_compensation(state: &ClusterState, operation: &Operation, steps: &[Step]) -> bool {
     let wave_count = steps
         .iter()

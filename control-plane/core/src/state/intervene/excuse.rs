@@ -1,8 +1,8 @@
-//! Applies `kctl operation excuse`: barriers no longer wait for a node. Scans for plugin configurations concern the whole group, so they are
-//! still required.
+//! Applies `kctl operation excuse`: barriers no longer wait for a node. Scans for plugin
+//! configurations concern the whole group, so they are still required.
 //!
-//! An excuse is a verdict in every unfinished step. A plugin that the operation could not remove from the node becomes
-//! a leftover of the group, and part of that node's spec.
+//! An excuse is a verdict in every unfinished step. A plugin that the operation could not remove
+//! from the node becomes a leftover of the group, and part of that node's spec.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;

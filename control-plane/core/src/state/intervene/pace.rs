@@ -2,7 +2,8 @@
 //!
 //! - `pause` dispatches no more nodes.
 //! - `resume` ends any pause, unless failed nodes still stop the operation.
-//! - `promote` approves a finished wave. That ends its bake, and the pause that the policy asks for after it.
+//! - `promote` approves a finished wave. That ends its bake, and the pause that the policy asks for
+//!   after it.
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
@@ -106,8 +107,8 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
     }
 }
 
-/// Approves the current step, so that the operation continues after it. Does nothing if the wave's verified nodes have gone:
-/// their replacement needs its own bake and its own approval.
+/// Approves the current step, so that the operation continues after it. Does nothing if the wave's
+/// verified nodes have gone: their replacement needs its own bake and its own approval.
 fn approve_current_step(operation: &mut Operation) {
     let were_nodes_replaced = operation.churn.is_some()
         && operation.current_step().is_some_and(|step| {

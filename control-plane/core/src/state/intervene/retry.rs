@@ -1,4 +1,5 @@
-//! Applies `kctl operation retry`: a paused operation runs its interrupted step again, and the steps after it.
+//! Applies `kctl operation retry`: a paused operation runs its interrupted step again, and the
+//! steps after it.
 //!
 //! The retry appends these steps to the operation. Verified nodes stay verified.
 
@@ -31,7 +32,8 @@ pub(super) fn retry(
             "kctl operation pause {id}, or wait until it ends and install again"
         )));
     }
-    // The leader resets the entries of the nodes to retry, so equal entries mean that there are none.
+    // The leader resets the entries of the nodes to retry, so equal entries mean that there are
+    // none.
     if steps
         .first()
         .is_none_or(|first| first.nodes == operation.steps[from].nodes)
@@ -55,7 +57,8 @@ pub(super) fn retry(
     Ok(())
 }
 
-/// Whether `steps` are the remaining steps on the same nodes. In the first, each node keeps its entry or starts over.
+/// Whether `steps` are the remaining steps on the same nodes. In the first, each node keeps its
+/// entry or starts over.
 fn is_valid_retry(operation: &Operation, from: usize, steps: &[Step]) -> bool {
     let remaining_steps = &operation.steps[from..];
     if steps.len() != remaining_steps.len() {

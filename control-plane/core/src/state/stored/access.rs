@@ -99,7 +99,8 @@ pub struct TokenRecord {
     pub revoked: bool,
     /// Hashes of the requests that got a certificate for it: key, subject and installation.
     pub keys: BTreeSet<Digest>,
-    /// How many certificates a token without a limit gave. It keeps no `keys`, which would grow for ever.
+    /// How many certificates a token without a limit gave. It keeps no `keys`, which would grow for
+    /// ever.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joins: Option<u32>,
 }

@@ -9,8 +9,8 @@ use super::access::{SealedAuthority, TokenPurpose, TokenRecord};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
-    /// Begins to use certificates. `token` is the first administrator's. If credentials are not `required` yet, plain connections
-    /// are accepted until [`Self::Require`].
+    /// Begins to use certificates. `token` is the first administrator's. If credentials are not
+    /// `required` yet, plain connections are accepted until [`Self::Require`].
     Secure {
         authority: Option<SealedAuthority>,
         id: String,
@@ -23,7 +23,8 @@ pub enum AccessChange {
         id: String,
         token: TokenRecord,
     },
-    /// Revokes the token `used` and creates another, so that of two logins with it only one succeeds.
+    /// Revokes the token `used` and creates another, so that of two logins with it only one
+    /// succeeds.
     ExchangeToken {
         used: String,
         id: String,
@@ -40,7 +41,8 @@ pub enum AccessChange {
         installation: Option<Digest>,
         key: Digest,
     },
-    /// Like [`Self::Redeem`], for an ephemeral node. Its nonce names `group`, so no admission is recorded.
+    /// Like [`Self::Redeem`], for an ephemeral node. Its nonce names `group`, so no admission is
+    /// recorded.
     RedeemEphemeral {
         id: String,
         hash: Digest,

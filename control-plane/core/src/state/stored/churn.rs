@@ -15,10 +15,11 @@ use super::operation::Operation;
 pub struct Churn {
     /// Nodes that finished steps name, but that have gone since.
     pub departed: BTreeSet<NodeId>,
-    /// Nodes that ended unexpectedly after a wave told them to load the release, with the index of that
-    /// wave's step. The release may have killed them.
+    /// Nodes that ended unexpectedly after a wave told them to load the release, with the index of
+    /// that wave's step. The release may have killed them.
     pub vanished: Vec<(usize, NodeId)>,
-    /// Nodes that had probably ended or not started yet, and so were not reached, when the operation succeeded.
+    /// Nodes that had probably ended or not started yet, and so were not reached, when the
+    /// operation succeeded.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub absent: BTreeSet<NodeId>,
 }

@@ -1,7 +1,7 @@
 //! The commands in the log, and the events and rejections that result from applying them.
 //!
-//! In a command, `step` and `from` are the index of the step that the leader saw as the current one. `apply`
-//! rejects the command if the operation has moved on since.
+//! In a command, `step` and `from` are the index of the step that the leader saw as the current
+//! one. `apply` rejects the command if the operation has moved on since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ use super::model::{NodeFacts, Release, SealingKey};
 use super::operation::{Intervention, Operation, PauseCause, Phase, RequestKey, Step, Verdict};
 use super::sealing::Sealing;
 
-/// The position of a command in the log, and the time at which it was proposed. `apply` never lets that time go back.
+/// The position of a command in the log, and the time at which it was proposed. `apply` never lets
+/// that time go back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogStamp {
     pub index: u64,
@@ -34,7 +35,8 @@ pub struct LogStamp {
 }
 
 impl LogStamp {
-    /// This position as a *grant*: the mark of a permission to act, which the agent quotes in its reports.
+    /// This position as a *grant*: the mark of a permission to act, which the agent quotes in its
+    /// reports.
     pub fn grant(&self) -> Grant {
         Grant {
             index: self.index,
@@ -55,7 +57,8 @@ pub enum Command {
     },
     /// A majority of members holds the artifact.
     RegisterRelease { release: Release },
-    /// Already expanded into steps by the leader, so that members of different versions cannot expand differently.
+    /// Already expanded into steps by the leader, so that members of different versions cannot
+    /// expand differently.
     StartOperation { operation: Box<Operation> },
     /// Starts all of these operations, or none.
     StartBatch { operations: Vec<Operation> },
@@ -70,8 +73,9 @@ pub enum Command {
         operation: OperationId,
         step: usize,
         verdicts: BTreeMap<NodeId, Verdict>,
-        /// Sum of the start numbers (`boot`) of the agents whose reports these verdicts rest on. Start numbers only
-        /// grow, so the sum changes if any of them starts again. `None` in older logs.
+        /// Sum of the start numbers (`boot`) of the agents whose reports these verdicts rest on.
+        /// Start numbers only grow, so the sum changes if any of them starts again. `None` in older
+        /// logs.
         #[serde(default)]
         starts: Option<u64>,
     },
@@ -83,12 +87,13 @@ pub enum Command {
         /// The part of `summary` that says what was checked on traffic. From feature level 5.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checked: Option<String>,
-        /// The applier's grant whose scan found no reference to the plugin, if the barrier needs a scan. `None` in
-        /// older logs.
+        /// The applier's grant whose scan found no reference to the plugin, if the barrier needs a
+        /// scan. `None` in older logs.
         #[serde(default)]
         scanned: Option<Grant>,
     },
-    /// Interrupts the current step and continues with other steps: a rollback, or a removal that must detach again.
+    /// Interrupts the current step and continues with other steps: a rollback, or a removal that
+    /// must detach again.
     Reroute {
         operation: OperationId,
         from: usize,
@@ -96,15 +101,16 @@ pub enum Command {
         error: Option<Failure>,
         steps: Vec<Step>,
     },
-    /// Chooses the node that works on plugin entities. It replaces the applier that has the grant `replaces`.
+    /// Chooses the node that works on plugin entities. It replaces the applier that has the grant
+    /// `replaces`.
     AssignApplier {
         operation: OperationId,
         node: NodeId,
         #[serde(default)]
         replaces: Option<Grant>,
     },
-    /// Allows deleting these entities (id to "scope target"). A majority of members holds them complete and sealed, in
-    /// the artifact `saved`.
+    /// Allows deleting these entities (id to "scope target"). A majority of members holds them
+    /// complete and sealed, in the artifact `saved`.
     RecordEntities {
         operation: OperationId,
         step: usize,
@@ -112,7 +118,8 @@ pub enum Command {
         #[serde(default)]
         saved: Option<Digest>,
     },
-    /// Ends the attach step: all recorded entities exist again, except those that Kong refused (id to Kong's message).
+    /// Ends the attach step: all recorded entities exist again, except those that Kong refused (id
+    /// to Kong's message).
     ConcludeAttach {
         operation: OperationId,
         from: usize,
@@ -131,11 +138,13 @@ pub enum Command {
     FinishOperation {
         operation: OperationId,
         phase: Phase,
-        /// Configurations of the plugin that clients do not get, by id. With an empty id, it is unknown which.
+        /// Configurations of the plugin that clients do not get, by id. With an empty id, it is
+        /// unknown which.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         unserved: BTreeMap<String, Failure>,
     },
-    /// Marks verified nodes of the current wave as failed, because they became unhealthy before the barrier was passed.
+    /// Marks verified nodes of the current wave as failed, because they became unhealthy before the
+    /// barrier was passed.
     Relapse {
         operation: OperationId,
         step: usize,
@@ -162,7 +171,8 @@ pub enum Command {
         group: GroupName,
         plugin: PluginName,
         node: NodeId,
-        /// The grant that an ephemeral node answered. Another node of its name may have the same leftover.
+        /// The grant that an ephemeral node answered. Another node of its name may have the same
+        /// leftover.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         answer: Option<Grant>,
     },
@@ -180,7 +190,8 @@ pub enum Command {
         epoch: u64,
         reason: String,
     },
-    /// A person changes how a node is treated, or the leader forgets a node that has finished leaving.
+    /// A person changes how a node is treated, or the leader forgets a node that has finished
+    /// leaving.
     ChangeNode {
         node: NodeId,
         change: NodeChange,
@@ -191,19 +202,21 @@ pub enum Command {
         node: NodeId,
         change: EphemeralChange,
     },
-    /// A person changes the plugin configurations that kctl manages in a group. `revision` is complete.
+    /// A person changes the plugin configurations that kctl manages in a group. `revision` is
+    /// complete.
     SetConfigs {
         group: GroupName,
         revision: Box<ConfigRevision>,
     },
-    /// Chooses the node that writes a group's configurations. It replaces the one that has the grant `replaces`.
+    /// Chooses the node that writes a group's configurations. It replaces the one that has the
+    /// grant `replaces`.
     AssignConfigApplier {
         group: GroupName,
         node: NodeId,
         replaces: Option<Grant>,
     },
-    /// Kong has the newest configurations, except those that it rejected. The node answered the grant `answer`.
-    /// The comparison left out the plugins `except`.
+    /// Kong has the newest configurations, except those that it rejected. The node answered the
+    /// grant `answer`. The comparison left out the plugins `except`.
     ConcludeConfigs {
         group: GroupName,
         answer: Grant,
@@ -236,8 +249,8 @@ pub enum Command {
     },
     /// All members support this level. It never falls again.
     RaiseFeatureLevel { level: Level },
-    /// All members have a new key in their `sealing_key_file`. It replaces the recorded key `replaces`, and with `minted` the
-    /// one of [`Self::MintSealingKey`].
+    /// All members have a new key in their `sealing_key_file`. It replaces the recorded key
+    /// `replaces`, and with `minted` the one of [`Self::MintSealingKey`].
     ChangeSealingKey {
         sealing: Sealing,
         replaces: Option<String>,

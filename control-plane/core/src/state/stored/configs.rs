@@ -24,7 +24,8 @@ pub struct Configs {
     pub applier: Option<(NodeId, Grant)>,
     /// Undo what others change in these configurations. Otherwise such drift is only reported.
     pub heal: bool,
-    /// For nodes without a database: every node writes the configurations into its own declarative file.
+    /// For nodes without a database: every node writes the configurations into its own declarative
+    /// file.
     #[serde(default)]
     pub in_files: bool,
     /// Secret fields that the plugins' schemas do not mark.
@@ -33,12 +34,12 @@ pub struct Configs {
     /// When each node last restored configurations, as far as the audit log has it.
     #[serde(default)]
     pub healed: BTreeMap<NodeId, Timestamp>,
-    /// Plugins whose operation has taken its last step and waits for one more comparison with Kong, each
-    /// with the release that its configurations were last fitted to.
+    /// Plugins whose operation has taken its last step and waits for one more comparison with Kong,
+    /// each with the release that its configurations were last fitted to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub finishing: Finishing,
-    /// When a plugin that these revisions configure was last installed anew after a removal. The plugin's history tells
-    /// that only until its next removal, or until it is trimmed.
+    /// When a plugin that these revisions configure was last installed anew after a removal. The
+    /// plugin's history tells that only until its next removal, or until it is trimmed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reinstalled: BTreeMap<String, Timestamp>,
 }
@@ -60,7 +61,8 @@ pub struct ConfigRevision {
     pub request: RequestKey,
     pub reason: String,
     pub at: Timestamp,
-    /// Set once Kong has the set. Holds the configurations that Kong rejected, by id, with its messages.
+    /// Set once Kong has the set. Holds the configurations that Kong rejected, by id, with its
+    /// messages.
     pub applied: Option<BTreeMap<String, Failure>>,
     /// `None` below feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,7 +116,8 @@ impl Configs {
         self.revisions.last()
     }
 
-    /// The newest revision, if Kong has to be compared with it. An empty set that Kong has needs no more comparisons.
+    /// The newest revision, if Kong has to be compared with it. An empty set that Kong has needs no
+    /// more comparisons.
     pub fn current(&self) -> Option<&ConfigRevision> {
         self.newest()
             .filter(|revision| revision.count > 0 || revision.applied.is_none())

@@ -13,7 +13,8 @@ use super::model::NodeFacts;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EphemeralChange {
-    /// Creates a new record for the node. `replaces` is `Node.since` of its present record, or zero if it has none.
+    /// Creates a new record for the node. `replaces` is `Node.since` of its present record, or zero
+    /// if it has none.
     Arrive {
         agent: EphemeralAgent,
         facts: NodeFacts,

@@ -30,8 +30,8 @@ pub struct Revision {
     pub at: Timestamp,
     pub operation: OperationId,
     pub reason: String,
-    /// Entities that the removal deleted (id to "scope target"), and the artifacts that hold them complete. Empty once
-    /// a newer revision exists.
+    /// Entities that the removal deleted (id to "scope target"), and the artifacts that hold them
+    /// complete. Empty once a newer revision exists.
     pub entities: BTreeMap<String, String>,
     pub saved: Vec<Digest>,
 }

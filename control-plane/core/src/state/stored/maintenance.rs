@@ -12,34 +12,39 @@ use crate::state::audit::join_with_commas;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeChange {
-    /// The agent changes nothing on the node. With `drain`, it also takes the node out of its load balancer.
+    /// The agent changes nothing on the node. With `drain`, it also takes the node out of its load
+    /// balancer.
     Hold {
         drain: bool,
     },
     Unhold,
     /// The agent tries again to reach the desired state, whatever failed before.
     Reconcile,
-    /// Removes the node permanently: once nothing of kctl's runs on it, or at once if a person attests that the machine
-    /// no longer exists.
+    /// Removes the node permanently: once nothing of kctl's runs on it, or at once if a person
+    /// attests that the machine no longer exists.
     Decommission {
         attested: bool,
     },
-    /// Removes the node permanently but leaves its plugins, once its agent has stopped managing them.
+    /// Removes the node permanently but leaves its plugins, once its agent has stopped managing
+    /// them.
     LeaveWithPlugins,
     /// Cancels a decommission that is not finished. The node gets the group's plugins again.
     Stay,
     /// Forgets a node that has finished leaving; `proof` says how that is known.
     Forget {
         proof: String,
-        /// The agent start that sent the proof, and the grant that it answered. `None` in older logs.
+        /// The agent start that sent the proof, and the grant that it answered. `None` in older
+        /// logs.
         #[serde(default)]
         answer: Option<(u64, Grant)>,
     },
-    /// Accepts an agent that was rejected: another installation, or one whose state was restored from an old copy.
+    /// Accepts an agent that was rejected: another installation, or one whose state was restored
+    /// from an old copy.
     Readmit {
         nonce: String,
         boot: u64,
-        /// `Node.since` at the time of the decision; zero if the node was unknown. `None` in older logs.
+        /// `Node.since` at the time of the decision; zero if the node was unknown. `None` in older
+        /// logs.
         #[serde(default)]
         since: Option<Grant>,
     },
@@ -58,7 +63,8 @@ pub enum GroupChange {
     SharesDatabase(bool),
     /// Whether agents undo what others change in the plugin configurations that kctl manages.
     HealConfigs(bool),
-    /// Whether agents write plugin configurations into the declarative files of nodes without a database.
+    /// Whether agents write plugin configurations into the declarative files of nodes without a
+    /// database.
     ConfigsInFiles(bool),
     /// Replaces the secret fields of one plugin's configurations that its schema does not mark.
     SecretFields {

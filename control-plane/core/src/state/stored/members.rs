@@ -10,8 +10,9 @@ pub struct MemberAddress {
     pub raft: String,
     pub grpc: String,
     pub http: String,
-    /// Set for the first members of a cluster. Their log entry has no time, so the audit log records them with the
-    /// first change. Clusters from before this field have a record with the time 0, and keep it.
+    /// Set for the first members of a cluster. Their log entry has no time, so the audit log
+    /// records them with the first change. Clusters from before this field have a record with the
+    /// time 0, and keep it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub founding: bool,
 }

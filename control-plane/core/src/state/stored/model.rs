@@ -1,7 +1,7 @@
 //! The replicated state, [`ClusterState`], with its groups, nodes, plugins and releases.
 //!
-//! It holds only decisions. Heartbeats and the agents' reports stay in the leader's memory. A [`Grant`] is
-//! the log position of a decision that lets a node act.
+//! It holds only decisions. Heartbeats and the agents' reports stay in the leader's memory. A
+//! [`Grant`] is the log position of a decision that lets a node act.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +26,11 @@ use super::operation::{Operation, Step};
 use super::sealing::Sealing;
 use super::window::Window;
 
-/// Ended operations that are kept for `operation list`; the oldest go first, and their request ids with them.
+/// Ended operations that are kept for `operation list`; the oldest go first, and their request ids
+/// with them.
 pub const KEPT_OPERATIONS: usize = 500;
-/// Of those, the newest ones that keep what each node did in each step. Older ones keep only what went wrong.
+/// Of those, the newest ones that keep what each node did in each step. Older ones keep only what
+/// went wrong.
 pub const DETAILED_OPERATIONS: usize = 20;
 /// Most releases in the catalogue.
 pub const MAX_RELEASES: usize = 10_000;
@@ -101,7 +103,8 @@ pub struct NodeTombstone {
     /// The agent's installation that may not return without approval.
     pub nonce: String,
     pub at: Timestamp,
-    /// A person approved that installation again, from this start of its agent on. It has not connected since.
+    /// A person approved that installation again, from this start of its agent on. It has not
+    /// connected since.
     #[serde(default)]
     pub let_in: Option<u64>,
 }
@@ -144,8 +147,8 @@ impl Default for ClusterState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     pub plugins: BTreeMap<PluginName, Plugin>,
-    /// Plugins that were removed from the group, but not from these nodes: they were excused or leaving. The grant is
-    /// the one under which a node removes the plugin once it can.
+    /// Plugins that were removed from the group, but not from these nodes: they were excused or
+    /// leaving. The grant is the one under which a node removes the plugin once it can.
     #[serde(default)]
     pub leftovers: BTreeMap<PluginName, BTreeMap<NodeId, Grant>>,
     /// Revisions of plugins, oldest first; removed plugins are included.
@@ -171,10 +174,12 @@ pub struct Group {
     pub signers: BTreeSet<String>,
 }
 
-/// A plugin in a group: the release that nodes have while no operation runs, and the operation that holds it.
+/// A plugin in a group: the release that nodes have while no operation runs, and the operation that
+/// holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plugin {
-    /// The release that target nodes have enabled while no operation runs; `None` during the first install.
+    /// The release that target nodes have enabled while no operation runs; `None` during the first
+    /// install.
     pub release: Option<Digest>,
     pub target: Target,
     /// The grant of that release: the log entry that ended the latest operation.
@@ -213,7 +218,8 @@ impl Target {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub group: GroupName,
-    /// Random id, made once per installation of an agent. It distinguishes another installation from a restart.
+    /// Random id, made once per installation of an agent. It distinguishes another installation
+    /// from a restart.
     pub nonce: String,
     /// The number of the agent's latest start. It grows with each restart.
     pub boot: u64,
@@ -227,11 +233,12 @@ pub struct Node {
     /// Under this grant, the agent tries again to reach the desired state, whatever failed before.
     #[serde(default)]
     pub anew: Option<Grant>,
-    /// The log entry since which the node has its current installation. Earlier proofs do not count for it.
+    /// The log entry since which the node has its current installation. Earlier proofs do not count
+    /// for it.
     #[serde(default)]
     pub since: Grant,
-    /// A person approved this installation in place of another one. Plugins placed by the former one still belong to
-    /// kctl.
+    /// A person approved this installation in place of another one. Plugins placed by the former
+    /// one still belong to kctl.
     #[serde(default)]
     pub succeeds: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -273,7 +280,8 @@ impl Node {
         }
     }
 
-    /// The log entry with which an ephemeral node arrived. Unlike the number of its start, it tells two nodes of one name apart.
+    /// The log entry with which an ephemeral node arrived. Unlike the number of its start, it tells
+    /// two nodes of one name apart.
     pub fn arrival_grant(&self) -> Option<Grant> {
         self.ephemeral.is_some().then_some(self.since)
     }
@@ -295,8 +303,9 @@ impl Node {
             .is_some_and(|leaving| leaving.keeps_plugins)
     }
 
-    /// The grant under which a leaving node removes everything. It is newer than [`Decommissioning::grant`] if a person made
-    /// the node try again. `None` if the node is not leaving.
+    /// The grant under which a leaving node removes everything. It is newer than
+    /// [`Decommissioning::grant`] if a person made the node try again. `None` if the node is not
+    /// leaving.
     pub fn leaving_grant(&self) -> Option<Grant> {
         let leaving = self.leaving.as_ref()?;
         Some(self.latest_grant(leaving.grant))
@@ -323,7 +332,8 @@ pub fn has_node_without_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step) -
     step.nodes.keys().any(|node| !has_admin_api(nodes, node))
 }
 
-/// The facts about a node's Kong that decisions need. They are replicated; data that changes often stays in memory only.
+/// The facts about a node's Kong that decisions need. They are replicated; data that changes often
+/// stays in memory only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
     pub has_admin_api: bool,
@@ -334,7 +344,8 @@ pub struct NodeFacts {
 }
 
 impl NodeFacts {
-    /// The facts of a node whose agent reports `kong`. A Kong that does not run reports none, so the `known` ones stay.
+    /// The facts of a node whose agent reports `kong`. A Kong that does not run reports none, so
+    /// the `known` ones stay.
     pub fn from_report(known: Option<&Node>, kong: &KongFacts) -> Self {
         match known {
             Some(known) if kong.state != KongState::Running => known.facts.clone(),
@@ -355,7 +366,8 @@ pub struct Release {
     pub digest: Digest,
     pub files: Vec<FileEntry>,
     pub registered_at: Timestamp,
-    /// An operation with this release has succeeded once, so it stays in the catalogue for a later undo.
+    /// An operation with this release has succeeded once, so it stays in the catalogue for a later
+    /// undo.
     pub retained: bool,
     /// Modules that travel with it beside its own directory, paths relative to a Lua root.
     #[serde(default)]
@@ -366,7 +378,8 @@ pub struct Release {
     /// See [`kctl_shared::signature`].
     #[serde(default)]
     pub signatures: BTreeSet<String>,
-    /// Only the first upload sets it, so an uploader cannot redirect the upgrades of an existing release.
+    /// Only the first upload sets it, so an uploader cannot redirect the upgrades of an existing
+    /// release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<RockOrigin>>,
     /// The rocks of servers that were packed with the plugin. Only the first upload sets them, too.
@@ -402,7 +415,8 @@ impl ClusterState {
         self.groups.get(group)?.plugins.get(plugin)
     }
 
-    /// Whether agents write kctl's plugin configurations into the declarative files of the group's nodes.
+    /// Whether agents write kctl's plugin configurations into the declarative files of the group's
+    /// nodes.
     pub fn has_configs_in_files(&self, group: &GroupName) -> bool {
         self.groups
             .get(group)
@@ -458,8 +472,8 @@ impl ClusterState {
             .filter(|operation| !operation.phase.has_ended())
     }
 
-    /// Artifacts with saved entities that may still be needed: those of operations in the list, and of removals that
-    /// can be undone.
+    /// Artifacts with saved entities that may still be needed: those of operations in the list, and
+    /// of removals that can be undone.
     pub fn saved_entities(&self) -> BTreeSet<Digest> {
         let revisions = self
             .groups
@@ -475,8 +489,8 @@ impl ClusterState {
             .collect()
     }
 
-    /// All artifacts that a member must store: releases in the catalogue, and saved entities and sets of
-    /// configurations.
+    /// All artifacts that a member must store: releases in the catalogue, and saved entities and
+    /// sets of configurations.
     pub fn artifacts(&self) -> BTreeSet<Digest> {
         self.releases
             .keys()
@@ -494,8 +508,8 @@ impl ClusterState {
         self.saved_entities().into_iter().chain(sets).collect()
     }
 
-    /// Whether aborting the operation has to re-create entities. Without a datastore, kctl cannot have deleted any:
-    /// then the configuration is in files on the nodes.
+    /// Whether aborting the operation has to re-create entities. Without a datastore, kctl cannot
+    /// have deleted any: then the configuration is in files on the nodes.
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
         let have_all_gone = operation.churn.is_some() && nodes().next().is_none();

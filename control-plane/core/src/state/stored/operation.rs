@@ -1,8 +1,9 @@
 //! An operation: a requested change, its ordered steps, and its progress.
 //!
-//! Each [`Step`] has an entry ([`NodeStep`]) for each of its nodes. A node is *dispatched* once its entry has
-//! a grant, and *open* until it has a [`Verdict`]. When no node is open, the step's *barrier* can pass, and the
-//! *cursor* moves on. An *entity* is one of the plugin's configurations in Kong.
+//! Each [`Step`] has an entry ([`NodeStep`]) for each of its nodes. A node is *dispatched* once its
+//! entry has a grant, and *open* until it has a [`Verdict`]. When no node is open, the step's
+//! *barrier* can pass, and the *cursor* moves on. An *entity* is one of the plugin's configurations
+//! in Kong.
 
 mod details;
 mod intervention;
@@ -39,8 +40,8 @@ pub struct Operation {
     pub target: Target,
     /// The release that is being installed or removed.
     pub release: Digest,
-    /// Version of `release`; the next field is that of `previous`. Kept here for people, because the catalogue may
-    /// forget a release that never worked.
+    /// Version of `release`; the next field is that of `previous`. Kept here for people, because
+    /// the catalogue may forget a release that never worked.
     pub version: String,
     pub previous_version: String,
     /// The release that the nodes had before, if any.
@@ -59,7 +60,8 @@ pub struct Operation {
     /// Index of the step that runs or comes next; `steps.len()` when all are over.
     pub cursor: usize,
     pub applier: Option<Applier>,
-    /// Plugin entities that may be deleted: an applier found them and the log recorded them. Id to "scope target".
+    /// Plugin entities that may be deleted: an applier found them and the log recorded them. Id to
+    /// "scope target".
     pub entities: BTreeMap<String, String>,
     /// How often entities had to be recorded after the first time.
     pub rerecorded: u32,
@@ -71,7 +73,8 @@ pub struct Operation {
     /// kctl takes over a plugin of this name that nodes already have listed.
     #[serde(default)]
     pub adopt: bool,
-    /// Agents set the nginx directives that `release` needs; the next field says the same of `previous`.
+    /// Agents set the nginx directives that `release` needs; the next field says the same of
+    /// `previous`.
     #[serde(default)]
     pub set_nginx: bool,
     #[serde(default)]
@@ -126,7 +129,8 @@ pub struct Step {
     /// The part of `summary` that says what was checked on traffic. From feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<String>,
-    /// Number of nodes whose entries were dropped long after the operation ended, because nothing went wrong there.
+    /// Number of nodes whose entries were dropped long after the operation ended, because nothing
+    /// went wrong there.
     #[serde(default)]
     pub forgotten: usize,
 }
@@ -249,7 +253,8 @@ pub struct NodeStep {
 pub enum Verdict {
     Verified,
     Failed(Failure),
-    /// The barrier passes without this node: a person decided so, or the change waits for its Kong's next start.
+    /// The barrier passes without this node: a person decided so, or the change waits for its
+    /// Kong's next start.
     Excused,
 }
 
@@ -318,8 +323,8 @@ impl Operation {
             .collect()
     }
 
-    /// Whether `steps` undo everything that nodes were dispatched for, and nothing else. The leader may have expanded
-    /// them before more nodes were dispatched.
+    /// Whether `steps` undo everything that nodes were dispatched for, and nothing else. The leader
+    /// may have expanded them before more nodes were dispatched.
     pub fn is_valid_rollback(&self, steps: &[Step]) -> bool {
         let nodes_in = |kind: StepKind| -> BTreeSet<_> {
             steps
@@ -364,9 +369,9 @@ impl Operation {
             .any(|step| step.kind == StepKind::Attach && step.started_at.is_some())
     }
 
-    /// The applier's current work. It scans from the detach step until files are deleted, so that a re-created entity
-    /// is found at once. It also scans from the moment a removal is aborted: its answer proves that it has stopped
-    /// deleting before anything is re-created.
+    /// The applier's current work. It scans from the detach step until files are deleted, so that a
+    /// re-created entity is found at once. It also scans from the moment a removal is aborted: its
+    /// answer proves that it has stopped deleting before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current_step()?;
         let will_attach = self.steps[self.cursor..]

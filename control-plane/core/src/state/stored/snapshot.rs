@@ -8,8 +8,8 @@ use super::model::ClusterState;
 use crate::record;
 
 impl ClusterState {
-    /// Encodes the state for a snapshot or a backup. The first byte is its feature level, so an older build rejects it instead of
-    /// dropping the fields that it does not know.
+    /// Encodes the state for a snapshot or a backup. The first byte is its feature level, so an
+    /// older build rejects it instead of dropping the fields that it does not know.
     ///
     /// # Errors
     /// As [`record::encode`].

@@ -1,8 +1,9 @@
 //! Maintenance windows: when running plugins of a group may be changed.
 //!
-//! A window is a weekly span: `Mon-Fri 22:00-04:00`, `Sat,Sun 00:00-24:00`, `daily 01:30-05:00 +02:00`. If the end is
-//! not after the begin, the span reaches into the next day. The offset from UTC is fixed, without daylight saving time,
-//! so that every member computes the same without a table of time zones.
+//! A window is a weekly span: `Mon-Fri 22:00-04:00`, `Sat,Sun 00:00-24:00`,
+//! `daily 01:30-05:00 +02:00`. If the end is not after the begin, the span reaches into the next
+//! day. The offset from UTC is fixed, without daylight saving time, so that every member computes
+//! the same without a table of time zones.
 
 use std::fmt;
 use std::str::FromStr;
@@ -37,7 +38,8 @@ pub struct Window {
 }
 
 impl Window {
-    /// Minutes of the week in UTC at which the window opens. The offset may move them below 0 or beyond a week.
+    /// Minutes of the week in UTC at which the window opens. The offset may move them below 0 or
+    /// beyond a week.
     fn opening_minutes(&self) -> impl Iterator<Item = i64> {
         let days = self.days;
         let from = i64::from(self.from);

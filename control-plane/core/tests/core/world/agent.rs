@@ -1,5 +1,5 @@
-//! A model of the node agent and its Kong. Like the real agent, it works towards its spec in small steps,
-//! and does not try again under a grant that has failed.
+//! A model of the node agent and its Kong. Like the real agent, it works towards its spec in small
+//! steps, and does not try again under a grant that has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

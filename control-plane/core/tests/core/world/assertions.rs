@@ -1,5 +1,5 @@
-//! Assertions about the [`World`]. Tests call the public ones. The world itself runs the others, after
-//! each command and after each step of an agent.
+//! Assertions about the [`World`]. Tests call the public ones. The world itself runs the others,
+//! after each command and after each step of an agent.
 
 use kctl_core::rollout;
 use kctl_core::state::operation::{OperationKind, StepKind};
@@ -16,7 +16,8 @@ use super::{World, group, plugin};
 const AUDIT_CHECK_INTERVAL: u64 = 64;
 
 impl World {
-    /// Asserts that nothing of the plugin is left: on no node, not in the state, and after a removal no entity.
+    /// Asserts that nothing of the plugin is left: on no node, not in the state, and after a
+    /// removal no entity.
     pub fn assert_plugin_gone(&self) {
         for (node, agent) in &self.agents {
             assert!(
@@ -54,7 +55,8 @@ impl World {
         }
     }
 
-    /// Like [`Self::assert_running_everywhere`], but allows nodes that failed outside of an operation.
+    /// Like [`Self::assert_running_everywhere`], but allows nodes that failed outside of an
+    /// operation.
     pub fn assert_converged(&self, version: &str) {
         let digest = Digest::of(version.as_bytes());
         for (node, agent) in &self.agents {
@@ -120,7 +122,8 @@ impl World {
         assert!(plan.commands.is_empty(), "seed {}: {plan:?}", self.seed);
     }
 
-    /// Asserts that the command at `at` left one chained audit record if it changed the state, and else none.
+    /// Asserts that the command at `at` left one chained audit record if it changed the state, and
+    /// else none.
     pub(super) fn assert_audited(&self, before: &ClusterState, at: LogStamp) {
         let seed = self.seed;
         let old = &before.audit;
@@ -148,7 +151,8 @@ impl World {
         }
     }
 
-    /// Asserts that all nodes that had dropped the plugin have it again, now that `node` has re-created an entity.
+    /// Asserts that all nodes that had dropped the plugin have it again, now that `node` has
+    /// re-created an entity.
     pub(super) fn assert_ready_for_entities(&self, node: &NodeId, agent: &Agent) {
         let excused = &self.operation().interventions.excused;
         let changed_nodes = self
@@ -169,7 +173,8 @@ impl World {
         }
     }
 
-    /// Asserts that the node has the files of what it runs, and deletes none while another node runs them.
+    /// Asserts that the node has the files of what it runs, and deletes none while another node
+    /// runs them.
     pub(super) fn assert_files_kept(&self, node: &NodeId, agent: &Agent) {
         let seed = self.seed;
         if let Some(loaded) = &agent.loaded {

@@ -1,5 +1,5 @@
-//! What happens to the [`World`] outside of kctl: faults of agents, Kongs and machines, changes that
-//! people make in Kong, and the clients' traffic.
+//! What happens to the [`World`] outside of kctl: faults of agents, Kongs and machines, changes
+//! that people make in Kong, and the clients' traffic.
 
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::state::maintenance::NodeChange;
@@ -130,7 +130,8 @@ impl World {
         self.pending_failures.push(kind);
     }
 
-    /// Uses up a pending failure if the node acts in such a step. Returns the grant under which it fails.
+    /// Uses up a pending failure if the node acts in such a step. Returns the grant under which it
+    /// fails.
     pub(super) fn take_pending_failure(&mut self, node: &NodeId, agent: &Agent) -> Option<Grant> {
         let operation = self.state.operations.get(&self.current)?;
         let grant = agent.plugin_spec()?.grant;
@@ -222,7 +223,8 @@ impl World {
             .extend(std::mem::take(&mut self.entities));
     }
 
-    /// Deletes the routes of all entities, so that these cannot be re-created once they are deleted.
+    /// Deletes the routes of all entities, so that these cannot be re-created once they are
+    /// deleted.
     pub fn delete_routes(&mut self) {
         self.vault
             .orphans

@@ -39,7 +39,8 @@ impl World {
         self.remove_with_outdated_steps(&[]);
     }
 
-    /// Starts a removal with steps that were expanded before these nodes gained or lost their Admin API.
+    /// Starts a removal with steps that were expanded before these nodes gained or lost their Admin
+    /// API.
     pub fn remove_with_outdated_steps(&mut self, changes: &[(NodeId, AdminApi)]) {
         let release = self.installed_release().unwrap();
         let nodes = self.nodes();
@@ -51,7 +52,8 @@ impl World {
         self.start_operation(OperationKind::Remove, release, None, steps, waves);
     }
 
-    /// Returns a removal to its detach step, with steps that were expanded before another node joined.
+    /// Returns a removal to its detach step, with steps that were expanded before another node
+    /// joined.
     pub fn restart_removal_while_a_node_joins(&mut self) {
         let operation = self.current.clone();
         let from = self.operation().cursor;

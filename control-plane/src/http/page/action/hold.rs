@@ -1,4 +1,5 @@
-//! `/nodes/{id}/{verb}` and `/groups/{name}/{verb}`: the same as `kctl node` and `kctl group` with `hold` and `unhold`.
+//! `/nodes/{id}/{verb}` and `/groups/{name}/{verb}`: the same as `kctl node` and `kctl group` with
+//! `hold` and `unhold`.
 
 use kctl_shared::fault::Fault;
 use kctl_shared::node_state::HoldChange;

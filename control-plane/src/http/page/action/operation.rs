@@ -77,7 +77,8 @@ impl OperationAction {
     }
 }
 
-/// The id that a verb applies to. The operations of a batch move together, so it is that of the batch if there is one.
+/// The id that a verb applies to. The operations of a batch move together, so it is that of the
+/// batch if there is one.
 fn target_id(request: &PageRequest) -> &str {
     let batch = request
         .running_operations()
@@ -123,7 +124,8 @@ impl Action for OperationAction {
             node_prefix = format!("{node} from ");
         }
 
-        // Another person may have approved this wave meanwhile. The confirmation must not approve the next one.
+        // Another person may have approved this wave meanwhile. The confirmation must not approve
+        // the next one.
         let finished_steps = plan
             .steps
             .iter()

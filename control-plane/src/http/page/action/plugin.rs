@@ -80,7 +80,8 @@ impl PluginAction {
         })
     }
 
-    /// The warning that an undo brings a removed plugin to more nodes than its removal took it from.
+    /// The warning that an undo brings a removed plugin to more nodes than its removal took it
+    /// from.
     fn more_nodes_warning(&self, request: &PageRequest, plan: &OperationView) -> Option<String> {
         let removal = request
             .reads()

@@ -70,7 +70,8 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
                 ca_file: None,
             };
             match auth::login(global, args).await {
-                // The leader writes the file before it commits the token, and deletes a used one only later.
+                // The leader writes the file before it commits the token, and deletes a used one
+                // only later.
                 Err(CliError::Fault(fault)) if fault.code.is_about(Topic::Token) => {}
                 outcome => return outcome,
             }

@@ -1,7 +1,8 @@
 //! Hands the plugins of `--local` over to the agent of a cluster.
 //!
-//! The agent gets the same Lua directory and the last proof, so neither kong.conf nor Kong changes. A node may not bring
-//! plugins into its group, so the cluster adopts them with the credentials of the user.
+//! The agent gets the same Lua directory and the last proof, so neither kong.conf nor Kong changes.
+//! A node may not bring plugins into its group, so the cluster adopts them with the credentials of
+//! the user.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::path::Path;
@@ -25,7 +26,8 @@ use crate::local::directory::{self, Directory};
 use crate::progress::{self, verdict};
 use crate::setup::machine::write_error;
 
-/// Time limit for the first answer. The user's context may be that of another cluster, which is gone.
+/// Time limit for the first answer. The user's context may be that of another cluster, which is
+/// gone.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -35,7 +37,8 @@ pub struct LocalPlugins {
 }
 
 impl LocalPlugins {
-    /// The directory of `--local` from which the Kong of `conf` loads plugins, whichever user made it.
+    /// The directory of `--local` from which the Kong of `conf` loads plugins, whichever user made
+    /// it.
     pub fn find(conf: &Path) -> Result<Option<Self>, Fault> {
         let lua_dirs = directory::find_lua_dirs(conf);
         let Some(root) = lua_dirs.iter().find_map(|dir| directory::find_root_of(dir)) else {
@@ -58,7 +61,8 @@ impl LocalPlugins {
         Ok(Some(Self { directory, state }))
     }
 
-    /// Gives the state to the agent. The old state is put aside: a later `--local` would restore what the cluster has changed.
+    /// Gives the state to the agent. The old state is put aside: a later `--local` would restore
+    /// what the cluster has changed.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
@@ -124,8 +128,8 @@ impl LocalPlugins {
     }
 }
 
-/// Fails unless every LuaRocks tree in the ledger belongs to the ledger's owner. Otherwise that user
-/// could make the agent install rocks into a tree of root.
+/// Fails unless every LuaRocks tree in the ledger belongs to the ledger's owner. Otherwise that
+/// user could make the agent install rocks into a tree of root.
 fn check_tree_owners(root: &Path, state: &LedgerState) -> Result<(), Fault> {
     let Some(ledger_owner) = find_other_owner(root) else {
         return Ok(());

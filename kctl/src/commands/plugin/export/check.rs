@@ -1,4 +1,5 @@
-//! Checks that Kong can load an export: with the linter, and with the Kong of this machine if there is one.
+//! Checks that Kong can load an export: with the linter, and with the Kong of this machine if there
+//! is one.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -96,7 +97,8 @@ pub fn choose_kong(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Opti
         .or(wanted.map(KnownKong::from))
 }
 
-/// The installed Kong, with a kong.conf and a prefix of its own. It knows nothing of a Kong that runs here.
+/// The installed Kong, with a kong.conf and a prefix of its own. It knows nothing of a Kong that
+/// runs here.
 pub struct LocalKong {
     gateway: Kong,
     known: KnownKong,
@@ -218,7 +220,8 @@ impl LocalKong {
     }
 }
 
-/// Whether this machine's Kong is known to run without root. Root then runs its executable only as the owner of that file.
+/// Whether this machine's Kong is known to run without root. Root then runs its executable only as
+/// the owner of that file.
 fn runs_without_root(bin: &Path) -> bool {
     let drops_root_in = |prefix: PathBuf| {
         let clues = KongPaths {

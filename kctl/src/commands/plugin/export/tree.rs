@@ -162,8 +162,8 @@ fn lay_out_files(package: &Package) -> BTreeMap<String, File<'_>> {
 
 /// The lines of kong.env.
 ///
-/// A shell needs quotes around semicolons, but `docker run --env-file` passes the quotes on. So the Lua path begins with a
-/// semicolon: each quote is then an entry of its own, which matches no file.
+/// A shell needs quotes around semicolons, but `docker run --env-file` passes the quotes on. So the
+/// Lua path begins with a semicolon: each quote is then an entry of its own, which matches no file.
 pub fn format_assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
     environment.iter().map(|(name, value)| match name.as_str() {
         "KONG_LUA_PACKAGE_PATH" => format!("{name}=\";{value}\""),
@@ -190,7 +190,8 @@ fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     })
 }
 
-/// The directory of `--to`. It may be a volume, so kctl replaces its files and not the directory itself.
+/// The directory of `--to`. It may be a volume, so kctl replaces its files and not the directory
+/// itself.
 pub struct Target {
     dir: PathBuf,
     /// The path at which Kong will see the directory.

@@ -1,4 +1,5 @@
-//! The second step of an install: finds what Kong or the control plane would reject, before anything is uploaded.
+//! The second step of an install: finds what Kong or the control plane would reject, before
+//! anything is uploaded.
 
 use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes};
 use kctl_shared::codes::Code;
@@ -118,7 +119,8 @@ pub fn print_contents(verb: &str, package: &Package) {
     eprint!("{}", prefix_lines("  left out   ", &package.left_out));
 }
 
-/// Finds conflicts among the releases that the group will have, before the upload; the control plane would reject them after it.
+/// Finds conflicts among the releases that the group will have, before the upload; the control
+/// plane would reject them after it.
 pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
     let is_new = |name: &str| {
         packages

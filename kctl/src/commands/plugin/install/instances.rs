@@ -15,7 +15,8 @@ use crate::commands::plugin::{catalogue, release};
 use crate::instance::{self, Changes};
 use crate::query::group_plugins;
 
-/// With `--as`: checks that an installed plugin of that name is an instance of the same plugin, and keeps its priority.
+/// With `--as`: checks that an installed plugin of that name is an instance of the same plugin, and
+/// keeps its priority.
 ///
 /// # Errors
 /// `INSTANCE_NAME_TAKEN`.
@@ -56,8 +57,8 @@ pub(super) async fn check_instance_upgrade(
         .hint("choose another name, or add --replace to replace it"))
 }
 
-/// With `--as` and without `--priority`, gives the plugin the priority that the installed instance was given. Otherwise an
-/// upgrade would change the order of plugins.
+/// With `--as` and without `--priority`, gives the plugin the priority that the installed instance
+/// was given. Otherwise an upgrade would change the order of plugins.
 pub fn keep_priority(
     source: &Source,
     loaded: LoadedPackage,
@@ -69,7 +70,8 @@ pub fn keep_priority(
     instance::make(loaded, None, Changes::of(installed).priority)
 }
 
-/// Gives the release a version of its own if the catalogue has its version with another priority, but equal sources.
+/// Gives the release a version of its own if the catalogue has its version with another priority,
+/// but equal sources.
 pub(super) async fn avoid_version_conflict(
     ctx: &CommandContext,
     source: &Source,

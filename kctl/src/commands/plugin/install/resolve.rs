@@ -17,8 +17,8 @@ pub struct ResolvedPlugin {
     pub lock: Option<NewLock>,
 }
 
-/// Packs every plugin of the request. With `single_plugin_option`, several plugins are an error that
-/// names this option.
+/// Packs every plugin of the request. With `single_plugin_option`, several plugins are an error
+/// that names this option.
 pub async fn resolve(
     request: Request,
     destination: &impl Destination,

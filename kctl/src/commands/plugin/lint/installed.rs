@@ -170,7 +170,8 @@ impl Release<'_> {
     }
 }
 
-/// Downloads the releases of a group. A plugin has several releases while a rollout runs, or if it missed nodes.
+/// Downloads the releases of a group. A plugin has several releases while a rollout runs, or if it
+/// missed nodes.
 async fn download_releases<'a>(
     ctx: &CommandContext,
     plugins: impl Iterator<Item = &'a PluginView>,

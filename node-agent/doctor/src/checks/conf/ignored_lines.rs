@@ -1,4 +1,5 @@
-//! Finds lines of kong.conf that Kong ignores silently, and plugin lists that Kong reads differently than a person.
+//! Finds lines of kong.conf that Kong ignores silently, and plugin lists that Kong reads
+//! differently than a person.
 
 use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, intended_names};
 use kctl_shared::codes::Code;

@@ -1,7 +1,8 @@
 //! TLS to a listener of the Kong on this machine.
 //!
-//! Kong's default certificates are self-signed, and an operator's rarely name a loopback address. So the client pins
-//! the public keys of the configured certificates, and checks neither issuer, name nor dates.
+//! Kong's default certificates are self-signed, and an operator's rarely name a loopback address.
+//! So the client pins the public keys of the configured certificates, and checks neither issuer,
+//! name nor dates.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -25,8 +26,8 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::rights::Rights;
 
-/// The keys that this process has accepted from each listener. After a renewal replaces a certificate's file, Kong
-/// shows the former one until its next reload.
+/// The keys that this process has accepted from each listener. After a renewal replaces a
+/// certificate's file, Kong shows the former one until its next reload.
 static ACCEPTED: Mutex<BTreeSet<(SocketAddr, Vec<u8>)>> = Mutex::new(BTreeSet::new());
 
 const NOT_PINNED: Error =
@@ -73,8 +74,8 @@ impl ClientCertificate {
     }
 }
 
-/// Settings for connections to the listener at `address`, which shows one of the certificates in `files`, or any
-/// certificate if that is `None`.
+/// Settings for connections to the listener at `address`, which shows one of the certificates in
+/// `files`, or any certificate if that is `None`.
 pub fn config(
     address: SocketAddr,
     files: Option<&[PathBuf]>,

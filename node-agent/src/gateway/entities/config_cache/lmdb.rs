@@ -1,11 +1,13 @@
-//! Reads an LMDB file of a 64-bit machine without taking part in its locks, so that Kong never notices.
+//! Reads an LMDB file of a 64-bit machine without taking part in its locks, so that Kong never
+//! notices.
 //!
 //! The file is an array of pages. The first two are *meta pages*, which describe the last two
-//! transactions. Each names the root of a B+ tree that lists the named databases, and each of those is
-//! a B+ tree too. *Branch* pages point to other pages, and *leaf* pages hold the values.
+//! transactions. Each names the root of a B+ tree that lists the named databases, and each of those
+//! is a B+ tree too. *Branch* pages point to other pages, and *leaf* pages hold the values.
 //!
-//! LMDB does not overwrite the pages of its newest transaction. So what was read is consistent if the [`Version`] is still the
-//! same afterwards. Every function returns `None` for a file that is not as expected.
+//! LMDB does not overwrite the pages of its newest transaction. So what was read is consistent if
+//! the [`Version`] is still the same afterwards. Every function returns `None` for a file that is
+//! not as expected.
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -175,7 +177,8 @@ impl Snapshot {
                 }
             }
             BRANCH => {
-                // A child has the keys from its own up to that of the next one. The first child's key does not count.
+                // A child has the keys from its own up to that of the next one. The first child's
+                // key does not count.
                 let keys = nodes.iter().skip(1).map(|node| node.key);
                 let first = keys.clone().take_while(|key| *key <= prefix).count();
                 let last = keys

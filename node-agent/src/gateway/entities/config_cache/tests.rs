@@ -103,7 +103,8 @@ fn meta_page(transaction: u64, root: u64) -> Vec<u8> {
     page
 }
 
-/// A file whose plugins are in two leaves and an overflow page. Its last page is left from a former configuration.
+/// A file whose plugins are in two leaves and an overflow page. Its last page is left from a former
+/// configuration.
 fn cache_file() -> Vec<u8> {
     let small = plugin(
         "1",

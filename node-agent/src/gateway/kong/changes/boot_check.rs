@@ -27,8 +27,9 @@ pub enum LoadVerdict {
 }
 
 impl Kong {
-    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
-    /// that kong.conf does not have. Those came from Kong's start environment, like `start_variables`.
+    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it
+    /// uses only the settings that kong.conf does not have. Those came from Kong's start
+    /// environment, like `start_variables`.
     pub async fn test_load(
         &self,
         wanted: &WantedPlugins,

@@ -33,7 +33,8 @@ impl Kong {
         self.has_crashes() || is_recent(self.gauges.lock().stalled_at)
     }
 
-    /// The result of requests to Kong's APIs; `None` as soon as its workers are known not to answer.
+    /// The result of requests to Kong's APIs; `None` as soon as its workers are known not to
+    /// answer.
     pub(crate) async fn unless_unresponsive<T>(
         &self,
         prepared: &KongEnv,

@@ -43,7 +43,8 @@ impl Kong {
                 return Ok(());
             }
 
-            // Record the edit and the backup before replacing the file, so that both survive a crash in between.
+            // Record the edit and the backup before replacing the file, so that both survive a
+            // crash in between.
             self.record_pending_edit(&conf, &edited)?;
             match conf.replace(&edited) {
                 Ok(()) => return Ok(()),
@@ -113,7 +114,8 @@ impl Kong {
     }
 }
 
-/// Marks a point around one of Kong's commands at which tests can inject a fault; see [`durable::STEPS`].
+/// Marks a point around one of Kong's commands at which tests can inject a fault; see
+/// [`durable::STEPS`].
 pub(super) fn fault_point(step: &'static str, point: &'static str) -> Result<(), Failure> {
     durable::fault_point(step, point)
         .map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))

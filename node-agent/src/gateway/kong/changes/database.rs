@@ -1,7 +1,8 @@
 //! Carries a reload through an outage of Kong's database.
 //!
-//! A reload that fails during an outage says nothing about the release, and its rollback would need the database too. So the agent
-//! waits, and then proves or reloads again. The leader ends the wait at its deadline, by taking the change back.
+//! A reload that fails during an outage says nothing about the release, and its rollback would need
+//! the database too. So the agent waits, and then proves or reloads again. The leader ends the wait
+//! at its deadline, by taking the change back.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The release itself may have cut the workers off from the database. So `kong reload`, which has a
 /// connection of its own, is tried at this interval even during an outage.
 const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// If this many reloads lose a database that answered before each of them, the release is the cause.
+/// If this many reloads lose a database that answered before each of them, the release is the
+/// cause.
 const MAX_RELOADS: usize = 3;
 
 impl Kong {
@@ -37,7 +39,8 @@ impl Kong {
         None
     }
 
-    /// The outage that keeps new workers from starting. They wait for their database without a time limit, and answer nothing.
+    /// The outage that keeps new workers from starting. They wait for their database without a time
+    /// limit, and answer nothing.
     pub(super) async fn find_outage_at_start(&self) -> Option<Failure> {
         if self.running_processes().ok()?.starting == 0 {
             return None;
@@ -75,7 +78,8 @@ impl Kong {
         loop {
             let started_at = Instant::now();
             let outcome = reload().await;
-            // Each try moves the marks in the logs, so only workers of the latest one can be proven.
+            // Each try moves the marks in the logs, so only workers of the latest one can be
+            // proven.
             let may_be_loaded = matches!(outcome, Err(ReloadFailure::Sent(_)));
             match outcome {
                 Ok(()) => return Ok(()),

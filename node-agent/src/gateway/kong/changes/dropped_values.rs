@@ -46,7 +46,8 @@ impl Kong {
         }
     }
 
-    /// Lists the values that each changed plugin loses. Call it before the reload, while Kong still shows them.
+    /// Lists the values that each changed plugin loses. Call it before the reload, while Kong still
+    /// shows them.
     pub(super) async fn find_dropped(
         &self,
         wanted: &WantedPlugins,

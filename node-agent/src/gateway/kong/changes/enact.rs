@@ -299,7 +299,8 @@ impl Kong {
         let (_, edited) = self.read_and_edit_conf(&change)?;
         let names = self.parse_plugin_names(&edited)?;
 
-        // A posted configuration also survives a restart, so even the files must keep a plugin that it uses.
+        // A posted configuration also survives a restart, so even the files must keep a plugin that
+        // it uses.
         if tree.is_some()
             && let Err(failure) = self
                 .check_posted_config_allows(&prepared, &names, IfBroken::Reload)
@@ -309,7 +310,8 @@ impl Kong {
             return Err(failure);
         }
 
-        // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
+        // Restore the files before requiring a running Kong, so that its next start uses the former
+        // configuration.
         let cli = self.cli(tree.as_ref())?;
         let master = tree.as_ref().map(|tree| tree.master);
         let environment = self
@@ -320,7 +322,8 @@ impl Kong {
         self.start_servers(before).await?;
 
         if tree.is_none() && (self.must_restart() || self.state_file.snapshot().stopped_by_us()) {
-            // The new configuration did not start, or the agent ended before it could. Start Kong with the former one.
+            // The new configuration did not start, or the agent ended before it could. Start Kong
+            // with the former one.
             progress(StepWord::Reloading);
             let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
             let mut baseline = ReloadBaseline::down(log);
@@ -345,7 +348,8 @@ impl Kong {
             .map_err(ReloadFailure::into_failure)
     }
 
-    /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.
+    /// Restores the files after a failure without a HUP, so that any later reload loads the
+    /// configuration that runs.
     async fn restore_files(&self, plan: &ChangePlan<'_>) {
         let restored = match self
             .write_conf_and_declarative_file(&self.rollback_change(plan.before), plan.before)
@@ -358,7 +362,8 @@ impl Kong {
         }
     }
 
-    /// The edit that restores `before`. It also reverts the names that an unproven edit by the agent changed.
+    /// The edit that restores `before`. It also reverts the names that an unproven edit by the
+    /// agent changed.
     fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
         let mut change = self.change_for(before);
         let pending = self.state_file.snapshot().pending.unwrap_or_default();

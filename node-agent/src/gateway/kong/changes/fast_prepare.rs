@@ -1,7 +1,9 @@
-//! Points Kong's prepared files at another link directory, which is much faster than `kong prepare`.
+//! Points Kong's prepared files at another link directory, which is much faster than
+//! `kong prepare`.
 //!
-//! Most upgrades change nothing else. The agent first checks that Kong renders the same files from kong.conf. Replacing the
-//! directory's name then gives the same result as the command. If in doubt, the agent runs the command.
+//! Most upgrades change nothing else. The agent first checks that Kong renders the same files from
+//! kong.conf. Replacing the directory's name then gives the same result as the command. If in
+//! doubt, the agent runs the command.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::{self, Write as _};
@@ -49,7 +51,8 @@ impl Kong {
             && conf.conf.plugins().ok()? == prepared.plugins().ok()?
             && conf.conf.nginx().is_subset(&prepared.conf.nginx())
             && prepared.has_same_files(self.prefix());
-        // Kong encrypts the values from vaults with the hash of `.kong_env`, which an edit would change.
+        // Kong encrypts the values from vaults with the hash of `.kong_env`, which an edit would
+        // change.
         if !changes_only_link_dir
             || !is_prefix_up_to_date
             || prepared.has_vault_references()
@@ -106,7 +109,8 @@ impl PathReplacement {
         }
     }
 
-    /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are not followed.
+    /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are
+    /// not followed.
     fn apply_to(&self, path: &Path) -> io::Result<()> {
         let place = Place::to_change(path)?;
         let file = place.open()?;

@@ -1,8 +1,8 @@
-//! Decides when the database migrations of plugins run: once before the first node loads a release. They are finished
-//! after the last node has loaded it.
+//! Decides when the database migrations of plugins run: once before the first node loads a release.
+//! They are finished after the last node has loaded it.
 //!
-//! Migrations run before kong.conf is edited. Every agent starts them, and Kong's lock makes sure that only one runs
-//! them (I5).
+//! Migrations run before kong.conf is edited. Every agent starts them, and Kong's lock makes sure
+//! that only one runs them (I5).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,14 +29,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// What earlier attempts found out about the database.
 #[derive(Debug, Default)]
 pub(crate) struct MigrationFacts {
-    /// The fully migrated release that each plugin had before its last change. A rollback to it does not ask the database.
+    /// The fully migrated release that each plugin had before its last change. A rollback to it
+    /// does not ask the database.
     former_releases: BTreeMap<PluginName, Digest>,
     /// When and why the last `kong migrations finish` failed.
     finish_failure: Option<(Instant, Failure)>,
 }
 
 impl Kong {
-    /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the edited kong.conf.
+    /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the
+    /// edited kong.conf.
     pub(super) async fn migrate(
         &self,
         wanted: &WantedPlugins,

@@ -23,8 +23,8 @@ pub(super) struct TestedStart {
 impl Kong {
     /// Tests `plugin` with the list of `wanted`.
     ///
-    /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So if the present list
-    /// fails too, it is enough that the plugin loads beside Kong's own.
+    /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So
+    /// if the present list fails too, it is enough that the plugin loads beside Kong's own.
     pub(super) async fn preflight_for_next_start(
         &self,
         wanted: &WantedPlugins,

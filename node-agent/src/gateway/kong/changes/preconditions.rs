@@ -32,8 +32,8 @@ impl Kong {
         overrides::check_servers(conf, prepared, wanted)
     }
 
-    /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those of an interrupted
-    /// edit by the agent.
+    /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those
+    /// of an interrupted edit by the agent.
     fn names_that_may_differ(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
         let ConfChange { add, remove, .. } = self.change_for(wanted);
         [add, remove, self.state_file.snapshot().unproven_names()]
@@ -42,8 +42,8 @@ impl Kong {
             .collect()
     }
 
-    /// Checks the conditions outside the files for a reload with the plugins `names`: the certificates
-    /// of the APIs, the database, and the entities.
+    /// Checks the conditions outside the files for a reload with the plugins `names`: the
+    /// certificates of the APIs, the database, and the entities.
     pub(super) async fn check_reload_preconditions(
         &self,
         prepared: &KongEnv,
@@ -69,8 +69,8 @@ impl Kong {
         in_use
     }
 
-    /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and is in a worse state
-    /// after such a reload.
+    /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and
+    /// is in a worse state after such a reload.
     pub(super) async fn check_used_plugins_are_listed(
         &self,
         prepared: &KongEnv,

@@ -1,12 +1,13 @@
-//! Proves that the running Kong is as wanted. `kong reload` exits 0 when the signal was delivered, whatever the result.
-//! So the proof does not rely on it, but on processes, answers on fresh connections, files and the error log.
+//! Proves that the running Kong is as wanted. `kong reload` exits 0 when the signal was delivered,
+//! whatever the result. So the proof does not rely on it, but on processes, answers on fresh
+//! connections, files and the error log.
 //!
 //! After `kong prepare` and `kong reload`, four things must hold, or the agent rolls back:
 //!
 //! - All workers are newer than the reload.
 //! - The Admin API lists the expected names on new connections.
-//! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may compute it. For a
-//!   release in Go, its executable listens on its socket and has not exited.
+//! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may
+//!   compute it. For a release in Go, its executable listens on its socket and has not exited.
 //! - The log has no new error of the master or of a new worker.
 //!
 //! `after_reload` proves a reload by the agent, and `current_state` a Kong that may already be as
@@ -32,7 +33,8 @@ use crate::gateway::process::{self, ProcessId, ProcessTree};
 
 /// Time between two checks of the processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Number of requests, each on its own connection: enough that each of a few workers is likely to answer one.
+/// Number of requests, each on its own connection: enough that each of a few workers is likely to
+/// answer one.
 const ANSWERS_PER_WORKER: usize = 2;
 const MIN_ANSWERS: usize = 3;
 const MAX_ANSWERS: usize = 8;
@@ -68,7 +70,8 @@ impl Kong {
     ) -> Result<(), Failure> {
         let root = api.root().await?;
 
-        // The version that a handler names may be computed, so it proves nothing about the release. Its files do.
+        // The version that a handler names may be computed, so it proves nothing about the release.
+        // Its files do.
         let not_taken = |message: String| Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
         let is_loaded = |plugin: &&PluginName| root.available.contains_key(plugin.as_str());
         if let Some(plugin) = wanted.listed.keys().find(|plugin| !is_loaded(plugin)) {
@@ -78,7 +81,8 @@ impl Kong {
             return not_taken(format!("the running Kong still has {plugin} loaded"));
         }
 
-        // A worker that was started with another directory runs another release, whatever its version says.
+        // A worker that was started with another directory runs another release, whatever its
+        // version says.
         match root
             .lua_package_path
             .filter(|path| self.managed_path.link_dir_in(path) != wanted.link_dir)
@@ -90,7 +94,8 @@ impl Kong {
         }
     }
 
-    /// Checks that Lua finds the files of the expected releases, and that the workers can read them.
+    /// Checks that Lua finds the files of the expected releases, and that the workers can read
+    /// them.
     fn check_files(
         &self,
         wanted: &WantedPlugins,
@@ -135,7 +140,8 @@ pub(crate) fn check_workers_loaded(prepared: &KongEnv, tree: &ProcessTree) -> Re
     check_worker_set(tree, prepared.worker_processes().unwrap_or(1), is_new)
 }
 
-/// Checks that all workers that take connections are new, and that none is missing or still starting.
+/// Checks that all workers that take connections are new, and that none is missing or still
+/// starting.
 fn check_worker_set(
     tree: &ProcessTree,
     expected: usize,
@@ -163,7 +169,8 @@ fn check_worker_set(
     Ok(())
 }
 
-/// Whether Kong is not ready because it rejected a reload. A good reload shows this for a moment, too.
+/// Whether Kong is not ready because it rejected a reload. A good reload shows this for a moment,
+/// too.
 fn is_reload_unfinished(reason: &str) -> bool {
     reason.contains("not yet complete")
 }

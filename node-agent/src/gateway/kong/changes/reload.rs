@@ -1,7 +1,9 @@
-//! Makes the running Kong load its prepared configuration: by a signal, by `kong reload`, or by a restart.
+//! Makes the running Kong load its prepared configuration: by a signal, by `kong reload`, or by a
+//! restart.
 //!
 //! The agent first replaces the plugin servers and records a baseline. It then sends SIGHUP itself
-//! where that is safe, because `kong reload` renders everything again. `prove.rs` judges the result.
+//! where that is safe, because `kong reload` renders everything again. `prove.rs` judges the
+//! result.
 
 use std::sync::atomic::Ordering;
 
@@ -39,7 +41,8 @@ impl ReloadFailure {
 }
 
 impl Kong {
-    /// Sends the HUP, or restarts Kong, and proves the result. An exit of the server of one of the `new_releases` fails the proof.
+    /// Sends the HUP, or restarts Kong, and proves the result. An exit of the server of one of the
+    /// `new_releases` fails the proof.
     pub(super) async fn reload(
         &self,
         wanted: &WantedPlugins,
@@ -75,7 +78,8 @@ impl Kong {
         let prepared = self.read_prepared().map_err(NotSent)?;
         let tree = self.running_processes().map_err(NotSent)?;
 
-        // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong down.
+        // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong
+        // down.
         if let Some(outage) = self.confirm_outage().await
             && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
         {
@@ -157,7 +161,8 @@ impl Kong {
         })
     }
 
-    /// Runs `kong reload`, which renders everything a second time before it sends the HUP. An error means that it sent none.
+    /// Runs `kong reload`, which renders everything a second time before it sends the HUP. An error
+    /// means that it sent none.
     async fn run_reload(
         &self,
         cli: &Cli,
@@ -176,7 +181,8 @@ impl Kong {
         match cli.run(&args, &environment, self.limits.command).await {
             Ok(output) if output.succeeded() => Ok(()),
             Ok(output) => Err(self.explain_reload_failure(&output, tree)),
-            // The command may have been stopped before or after it sent the signal. Only the processes show which.
+            // The command may have been stopped before or after it sent the signal. Only the
+            // processes show which.
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 tracing::warn!(%failure, "checking whether `kong reload` sent the signal");
                 Ok(())

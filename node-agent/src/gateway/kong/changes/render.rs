@@ -1,7 +1,8 @@
 //! Makes sure that Kong's commands render what runs, apart from the planned change.
 //!
-//! One scratch `prepare` shows whether a reload would change other settings (`conf/effective.rs`) or nginx's files
-//! (`conf/rendered.rs`). Its result is kept while the master, the settings and the template stay the same.
+//! One scratch `prepare` shows whether a reload would change other settings (`conf/effective.rs`)
+//! or nginx's files (`conf/rendered.rs`). Its result is kept while the master, the settings and the
+//! template stay the same.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -37,7 +38,8 @@ impl Kong {
         })
     }
 
-    /// Checks that a reload keeps nginx's configuration. Uses what [`Self::infer_environment`] has rendered, and runs no command.
+    /// Checks that a reload keeps nginx's configuration. Uses what [`Self::infer_environment`] has
+    /// rendered, and runs no command.
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
@@ -46,7 +48,8 @@ impl Kong {
         cli: &Cli,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        // The check passed before the pending edit. An interrupted `prepare` may have left incomplete files since.
+        // The check passed before the pending edit. An interrupted `prepare` may have left
+        // incomplete files since.
         let pending_edit = self.state_file.snapshot().pending;
         if pending_edit.is_some_and(|edit| edit.master == Some(tree.master)) {
             return Ok(());
@@ -58,8 +61,8 @@ impl Kong {
             .check(self.prefix(), cli.template_path(), advice)
     }
 
-    /// Checks that a repair of kong.conf keeps the template. Renders the prepared settings, because those in the file
-    /// may differ on purpose.
+    /// Checks that a repair of kong.conf keeps the template. Renders the prepared settings, because
+    /// those in the file may differ on purpose.
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
@@ -128,7 +131,8 @@ impl Kong {
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
         if self.dialect().reload_method == ReloadMethod::Restart {
-            // This Kong has no command to render with. The callers already checked where plugins and paths come from.
+            // This Kong has no command to render with. The callers already checked where plugins
+            // and paths come from.
             return Ok(Environment::new());
         }
         let ours = self.changing_keys(text, wanted, prepared)?;
@@ -160,7 +164,8 @@ impl Kong {
         let conf = NodeConf::parse(text, self.dialect().grammar)?;
         let current = self.read_conf()?.conf;
 
-        // kctl's nginx lines before and after the edit, and the keys that change with its plugin servers.
+        // kctl's nginx lines before and after the edit, and the keys that change with its plugin
+        // servers.
         let mut keys = &current.own_nginx_keys() | &conf.own_nginx_keys();
         keys.extend(super::servers::shared_keys([
             &current,

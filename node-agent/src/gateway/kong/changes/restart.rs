@@ -1,6 +1,7 @@
 //! Restarts a Kong that cannot or may not be reloaded.
 //!
-//! An agent that stopped Kong starts it again, even after its own crash, and with the old list if the new one fails.
+//! An agent that stopped Kong starts it again, even after its own crash, and with the old list if
+//! the new one fails.
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
@@ -13,8 +14,8 @@ use crate::gateway::logs::kong_messages;
 use crate::gateway::process::{ProcessTree, start_environment};
 
 impl Kong {
-    /// Returns an error when the agent cannot restart Kong. A Kong in the foreground belongs to its supervisor:
-    /// `kong restart` would end it, and the command itself would become the new Kong.
+    /// Returns an error when the agent cannot restart Kong. A Kong in the foreground belongs to its
+    /// supervisor: `kong restart` would end it, and the command itself would become the new Kong.
     ///
     /// # Errors
     /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.

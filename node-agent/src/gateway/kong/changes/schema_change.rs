@@ -1,9 +1,9 @@
 //! Adapts configurations to a release whose schema has other fields than the running one.
 //!
 //! To *fit* a configuration means to take out the values for which the release has no field. A
-//! database needs no write, because Kong skips unknown fields when it reads an entity. A declarative
-//! file has to fit before the reload. kctl fits only its own entries there, and keeps the values
-//! behind the marker [`WHOLE_CONFIG_KEY`] until a release has their fields again.
+//! database needs no write, because Kong skips unknown fields when it reads an entity. A
+//! declarative file has to fit before the reload. kctl fits only its own entries there, and keeps
+//! the values behind the marker [`WHOLE_CONFIG_KEY`] until a release has their fields again.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -52,10 +52,11 @@ impl Kong {
         .await;
     }
 
-    /// Fits the copies in `configs` to the wanted release, so that the preflight does not reject them.
+    /// Fits the copies in `configs` to the wanted release, so that the preflight does not reject
+    /// them.
     ///
-    /// A rollback may drop any value, and other changes only defaults. An entity that would lose more
-    /// stays as it is, so that the preflight does reject it.
+    /// A rollback may drop any value, and other changes only defaults. An entity that would lose
+    /// more stays as it is, so that the preflight does reject it.
     pub(super) fn fit_entities(
         &self,
         plugin: &PluginName,
@@ -109,7 +110,8 @@ impl Kong {
         self.config.state_dir.join("declared.json")
     }
 
-    /// The ids of the entries that kctl has written into the declarative file. It changes no others.
+    /// The ids of the entries that kctl has written into the declarative file. It changes no
+    /// others.
     fn own_entries(&self) -> BTreeSet<String> {
         durable::read_json(&self.own_entries_path()).unwrap_or_default()
     }
@@ -193,7 +195,8 @@ impl Kong {
             return self.write_conf(change);
         };
         let staged = file.stage(&text)?;
-        // Kong must be able to start between the two writes, so the file lacks a value until kong.conf has its release.
+        // Kong must be able to start between the two writes, so the file lacks a value until
+        // kong.conf has its release.
         let restores_values =
             text.matches(WHOLE_CONFIG_KEY).count() < file.text.matches(WHOLE_CONFIG_KEY).count();
         if restores_values {

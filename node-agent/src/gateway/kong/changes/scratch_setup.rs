@@ -1,4 +1,5 @@
-//! Gathers what a preflight needs from this node, and runs it. `scratch/preflight.rs` has the checks.
+//! Gathers what a preflight needs from this node, and runs it. `scratch/preflight.rs` has the
+//! checks.
 //!
 //! The work has three layers, each of which calls the next:
 //!
@@ -29,8 +30,9 @@ use crate::gateway::{ConfigChecks, Preflight, WantedPlugins};
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
     ///
-    /// Before the test, configurations lose the values that the new release may drop. That takes the
-    /// releases' schemas, which only a started Kong can tell. So the test may have to run twice.
+    /// Before the test, configurations lose the values that the new release may drop. That takes
+    /// the releases' schemas, which only a started Kong can tell. So the test may have to run
+    /// twice.
     pub(super) async fn run_preflight(
         &self,
         wanted: &WantedPlugins,
@@ -121,7 +123,8 @@ impl Kong {
         is_rollback || mode.max(self.config.preflight) == Preflight::Parse
     }
 
-    /// Reads the configurations of each plugin in `checks`, as its release in `wanted` would get them.
+    /// Reads the configurations of each plugin in `checks`, as its release in `wanted` would get
+    /// them.
     async fn read_existing_configs(
         &self,
         prepared: &KongEnv,
@@ -216,7 +219,8 @@ impl Kong {
         }
     }
 
-    /// Checks that Kong can load `wanted` without losing entities or taking other edits of kong.conf.
+    /// Checks that Kong can load `wanted` without losing entities or taking other edits of
+    /// kong.conf.
     async fn check_reload_is_safe(
         &self,
         wanted: &WantedPlugins,
@@ -290,7 +294,8 @@ impl Kong {
         };
         let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
 
-        // An older Kong may have prepared the prefix. Settings that it did not know keep their defaults.
+        // An older Kong may have prepared the prefix. Settings that it did not know keep their
+        // defaults.
         differing_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
         let mut environment = prepared.as_environment(&differing_keys);
         environment.extend(start_variables.clone());

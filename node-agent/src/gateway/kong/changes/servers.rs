@@ -1,8 +1,9 @@
 //! Chooses, sets up and starts the plugin servers of releases in Go.
 //!
-//! Each server has a *home*: a directory with its socket and its records. A release may have several
-//! servers at once, because each reload gets a new one (`renew.rs`). The *clients* of a server are
-//! the workers that may use it. A server is first *set up*, which creates its home, and then started.
+//! Each server has a *home*: a directory with its socket and its records. A release may have
+//! several servers at once, because each reload gets a new one (`renew.rs`). The *clients* of a
+//! server are the workers that may use it. A server is first *set up*, which creates its home, and
+//! then started.
 
 mod checks;
 mod groups;
@@ -28,9 +29,9 @@ use crate::servers::{Clients, Server};
 pub(crate) use groups::ServerGroups;
 
 impl Kong {
-    /// Chooses a server for each release in Go. It prefers the serving workers' server, then a configured server, then any
-    /// existing server.
-    /// [`Self::renew_servers`] replaces the chosen server before a reload.
+    /// Chooses a server for each release in Go. It prefers the serving workers' server, then a
+    /// configured server, then any existing server. [`Self::renew_servers`] replaces the chosen
+    /// server before a reload.
     pub(crate) fn choose_servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
         if wanted.go_releases().next().is_none() {
             return Vec::new();
@@ -76,7 +77,8 @@ impl Kong {
             && servers.iter().all(|server| named.contains(&server.home()))
     }
 
-    /// Warnings about servers of the running Kong that listen, but are shared or in the wrong control group.
+    /// Warnings about servers of the running Kong that listen, but are shared or in the wrong
+    /// control group.
     pub(crate) fn server_risks(&self, prepared: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
         let mut risks = Vec::new();
         for server in own_servers(prepared) {

@@ -17,7 +17,8 @@ impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.
     ///
     /// # Errors
-    /// As [`crate::gateway::Changes::enact`]. After an error, the prefix stays prepared from the file, whatever runs.
+    /// As [`crate::gateway::Changes::enact`]. After an error, the prefix stays prepared from the
+    /// file, whatever runs.
     pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
         let _change_guard = self.change_lock.lock().await;
         self.detect_version().await?;
@@ -70,8 +71,9 @@ impl Kong {
         Ok((conf.plugins()?, conf.link_dir(&self.managed_path)))
     }
 
-    /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to change. Does not run
-    /// `kong prepare`: the unit that starts Kong does that, in the environment that only it knows.
+    /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to
+    /// change. Does not run `kong prepare`: the unit that starts Kong does that, in the environment
+    /// that only it knows.
     ///
     /// # Errors
     /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.

@@ -1,4 +1,5 @@
-//! Watches the data planes of a Kong that is a control plane, and the configuration of one that is a data plane.
+//! Watches the data planes of a Kong that is a control plane, and the configuration of one that is
+//! a data plane.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::gateway::kong::Kong;
 
 /// See [`LostPlane::recent`].
 const RECENT: Duration = Duration::from_secs(15 * 60);
-/// A report names at most this many data planes. Kong lists machines for two weeks after they are gone.
+/// A report names at most this many data planes. Kong lists machines for two weeks after they are
+/// gone.
 const MAX_REPORTED: usize = 500;
 
 impl Kong {
@@ -32,7 +34,8 @@ impl Kong {
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the plugins that it uses.
+    /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the
+    /// plugins that it uses.
     pub(crate) async fn observe_planes(&self, observation: &mut KongObservation) {
         if observation.facts.role == KongRole::DataPlane
             && let (Ok(prepared), Some(listed)) =

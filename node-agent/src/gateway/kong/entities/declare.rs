@@ -1,8 +1,10 @@
-//! Reads plugin configurations for a comparison, and writes kctl's into the declarative file of a node without a database.
+//! Reads plugin configurations for a comparison, and writes kctl's into the declarative file of a
+//! node without a database.
 //!
-//! Loading the file replaces Kong's whole configuration. So every write (an apply, an undo, healing or
-//! a removal) first passes [`Kong::plan_declarative_edit`]: unless Kong's hash is that of the file, it compares
-//! the file with `GET /config`. The new text is then posted to Kong, and only then saved.
+//! Loading the file replaces Kong's whole configuration. So every write (an apply, an undo, healing
+//! or a removal) first passes [`Kong::plan_declarative_edit`]: unless Kong's hash is that of the
+//! file, it compares the file with `GET /config`. The new text is then posted to Kong, and only
+//! then saved.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +40,8 @@ pub(crate) struct CachedNames {
 }
 
 impl Kong {
-    /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
+    /// The declarative file that the agent's next reload loads; `None` if the node has a database
+    /// or no such file.
     pub(crate) fn declarative_file_path(&self, prepared: &KongEnv) -> Option<PathBuf> {
         if !prepared.home().is_declarative() {
             return None;
@@ -79,8 +82,8 @@ impl Kong {
         })
     }
 
-    /// Returns the file and its new text, after checking that only what `edit` names changes, in the file and in
-    /// Kong. Returns `None` if the text stays the same, unless `kong_differs`.
+    /// Returns the file and its new text, after checking that only what `edit` names changes, in
+    /// the file and in Kong. Returns `None` if the text stays the same, unless `kong_differs`.
     async fn plan_declarative_edit(
         &self,
         edit: &Edit,
@@ -96,7 +99,8 @@ impl Kong {
             return Ok(None);
         }
 
-        // Report a difference before a failed edit, because an edit also fails for a route that was only posted.
+        // Report a difference before a failed edit, because an edit also fails for a route that was
+        // only posted.
         let text = edited.as_ref().unwrap_or(&file.text);
         file_drift::check_only_edit_takes_effect(
             edit,

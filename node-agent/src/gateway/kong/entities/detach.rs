@@ -1,5 +1,5 @@
-//! Checks what a removal waits for besides its own deletions: a declarative configuration that still has the plugin,
-//! and data planes that have not loaded the deletions yet.
+//! Checks what a removal waits for besides its own deletions: a declarative configuration that
+//! still has the plugin, and data planes that have not loaded the deletions yet.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -40,7 +40,8 @@ struct Watch {
 }
 
 impl DetachWatches {
-    /// Changes the record of a plugin. Starts with an empty record if the last scan was too long ago.
+    /// Changes the record of a plugin. Starts with an empty record if the last scan was too long
+    /// ago.
     fn update<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
         let now = Instant::now();
         let mut watches = self.watches.lock();
@@ -56,8 +57,8 @@ impl DetachWatches {
 }
 
 impl Kong {
-    /// The declarative configuration that the agent's next reload loads; `None` when it is in neither a file nor a
-    /// setting.
+    /// The declarative configuration that the agent's next reload loads; `None` when it is in
+    /// neither a file nor a setting.
     pub(crate) fn read_declared_plugins(
         &self,
         prepared: &KongEnv,
@@ -121,8 +122,9 @@ impl Kong {
         Failure::new(Code::DECLARED_IN_FILE, message)
     }
 
-    /// The data planes that may still run a configuration with the plugin, and so must not drop it yet.
-    /// `entities` are those of the latest scan. `push_time` is how long a write takes to reach a data plane.
+    /// The data planes that may still run a configuration with the plugin, and so must not drop it
+    /// yet. `entities` are those of the latest scan. `push_time` is how long a write takes to reach
+    /// a data plane.
     pub(super) async fn find_planes_with_plugin(
         &self,
         plugin: &PluginName,
@@ -141,10 +143,12 @@ impl Kong {
             Err(Failure::new(Code::DATA_PLANE_BEHIND, message))
         };
 
-        // While entities exist, record what the data planes run. That identifies the late ones after the deletion.
+        // While entities exist, record what the data planes run. That identifies the late ones
+        // after the deletion.
         if !entities.is_empty() {
-            // Wait for a recent write to arrive, or the recorded hashes could be from before the plugin was configured.
-            // The deletion would bring the same hashes back, and every data plane would seem to be late.
+            // Wait for a recent write to arrive, or the recorded hashes could be from before the
+            // plugin was configured. The deletion would bring the same hashes back, and every data
+            // plane would seem to be late.
             if entities
                 .iter()
                 .any(|entity| age(entity).is_some_and(|age| age < push_time))
@@ -157,7 +161,8 @@ impl Kong {
             return Ok(Vec::new());
         }
 
-        // The entities are gone. Give connected data planes time for the push before any of them counts as late.
+        // The entities are gone. Give connected data planes time for the push before any of them
+        // counts as late.
         let unused_for = self.detach_watches.update(plugin, |watch| {
             watch
                 .unused_since

@@ -1,7 +1,7 @@
 //! Finds out what a Kong without a database would lose by loading its declarative file.
 //!
-//! `POST /config` and a reload both replace the whole configuration. So entities that others posted would vanish, and edits
-//! of the file that its owner has not loaded would take effect.
+//! `POST /config` and a reload both replace the whole configuration. So entities that others posted
+//! would vanish, and edits of the file that its owner has not loaded would take effect.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,9 @@ use crate::gateway::kong::Kong;
 const MAX_NAMED: usize = 5;
 
 impl Kong {
-    /// Checks that a reload neither drops nor changes an entity, except those of `removed` plugins. The file may have
-    /// more than Kong, because its owner cannot load a configuration before its plugin is installed.
+    /// Checks that a reload neither drops nor changes an entity, except those of `removed` plugins.
+    /// The file may have more than Kong, because its owner cannot load a configuration before its
+    /// plugin is installed.
     ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_DIFFERS`.
@@ -36,7 +37,8 @@ impl Kong {
         let Some(api) = self.admin_api(prepared) else {
             return Ok(());
         };
-        // Nothing can be posted to an Admin API that is down or broken, and this reload may be what repairs it.
+        // Nothing can be posted to an Admin API that is down or broken, and this reload may be what
+        // repairs it.
         if self.running_processes().is_err()
             || has_loaded(&api, &declared.text).await.unwrap_or(true)
         {

@@ -1,8 +1,10 @@
-//! Guards and observes a Kong that has neither a database nor a declarative file, such as a pod of the ingress controller.
+//! Guards and observes a Kong that has neither a database nor a declarative file, such as a pod of
+//! the ingress controller.
 //!
-//! Its configuration is posted to `/config` and survives a reload. If that reload drops a plugin that the configuration
-//! uses, Kong reports success and then serves no request. The configuration's hash stays the same, so the controller does
-//! not repair this. The cached configuration of a data plane survives a reload too.
+//! Its configuration is posted to `/config` and survives a reload. If that reload drops a plugin
+//! that the configuration uses, Kong reports success and then serves no request. The
+//! configuration's hash stays the same, so the controller does not repair this. The cached
+//! configuration of a data plane survives a reload too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,7 +66,8 @@ impl Kong {
         &running - &prepared.dialect.expand_bundled(names)
     }
 
-    /// Checks that a reload with the list `names` drops no plugin that the posted or cached configuration uses.
+    /// Checks that a reload with the list `names` drops no plugin that the posted or cached
+    /// configuration uses.
     ///
     /// # Errors
     /// `IN_USE_NOT_ENABLED`, or why the configuration cannot be read.
@@ -121,7 +124,8 @@ impl Kong {
         }
     }
 
-    /// After a reload: checks that no dropped plugin was posted while the old workers still accepted it.
+    /// After a reload: checks that no dropped plugin was posted while the old workers still
+    /// accepted it.
     ///
     /// # Errors
     /// `IN_USE_NOT_ENABLED`, and those of the Admin API.
@@ -171,7 +175,8 @@ impl Kong {
         }
     }
 
-    /// Advice on which Kubernetes objects to delete, by plugin. Scans only after the configuration has changed.
+    /// Advice on which Kubernetes objects to delete, by plugin. Scans only after the configuration
+    /// has changed.
     async fn find_removal_advice(
         &self,
         prepared: &KongEnv,

@@ -1,8 +1,8 @@
 //! Detects which Kong the node has, and caches the result until its files or its master change.
 //!
-//! There are three levels, each cached with a *stamp*, a hash of the metadata of the files behind it:
-//! the version (`kong version`), the distribution (bundled plugins and Lua search path, from a second
-//! command), and the rocks and modules that Kong ships (read from its tree).
+//! There are three levels, each cached with a *stamp*, a hash of the metadata of the files behind
+//! it: the version (`kong version`), the distribution (bundled plugins and Lua search path, from a
+//! second command), and the rocks and modules that Kong ships (read from its tree).
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -54,7 +54,8 @@ impl Kong {
     /// The dialect of this Kong. Runs `kong version` if the last answer is no longer valid.
     ///
     /// # Errors
-    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
+    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`,
+    /// `KONG_VERSION_UNSUPPORTED`.
     pub(crate) async fn detect_version(&self) -> Result<Dialect, Failure> {
         if let Some(answer) = &*self.version_answer.lock()
             && answer.stamp == Some(self.stamp(&answer.installation))
@@ -122,8 +123,9 @@ impl Kong {
         .await
     }
 
-    /// Fills the cache by running both commands concurrently, for an agent that a person waits for. With `for_change`, it also
-    /// begins to render the settings, as the first change would. Errors are ignored; they show when the agent asks again.
+    /// Fills the cache by running both commands concurrently, for an agent that a person waits for.
+    /// With `for_change`, it also begins to render the settings, as the first change would. Errors
+    /// are ignored; they show when the agent asks again.
     pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
         let installation = Installation::of(&self.config.bin);
         let newest = Dialect::default();

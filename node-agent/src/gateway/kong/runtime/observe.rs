@@ -1,7 +1,7 @@
 //! Builds a [`KongObservation`] without changing anything.
 //!
-//! It reads Kong's version, kong.conf, the processes, the prepared configuration and Kong's APIs, in
-//! that order. A source that fails does not stop the others: the first failure becomes the
+//! It reads Kong's version, kong.conf, the processes, the prepared configuration and Kong's APIs,
+//! in that order. A source that fails does not stop the others: the first failure becomes the
 //! observation's `trouble`, and lesser problems become warnings.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,7 +112,8 @@ impl Kong {
         match self.read_prepared() {
             Ok(prepared) => {
                 self.observe_prepared(&prepared, &mut observation);
-                // A Kong that is down or stopped does not answer, and waiting would block the agent.
+                // A Kong that is down or stopped does not answer, and waiting would block the
+                // agent.
                 if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
                     self.observe_running(&prepared, tree, &mut observation)
                         .await;
@@ -227,7 +228,8 @@ impl Kong {
         warnings.extend(self.skipped_checks.lock().clone());
     }
 
-    /// Where the list that Kong runs with is set. A variable that repeats the file leaves no trace in the running Kong.
+    /// Where the list that Kong runs with is set. A variable that repeats the file leaves no trace
+    /// in the running Kong.
     fn plugins_origin(
         &self,
         prepared: &[String],
@@ -251,7 +253,8 @@ impl Kong {
         }
     }
 
-    /// Records whether to warn that Kong's start command is not visible. Only the first change on a node warns.
+    /// Records whether to warn that Kong's start command is not visible. Only the first change on a
+    /// node warns.
     pub(crate) fn record_start_visibility(&self, is_first: bool, tree: Option<&ProcessTree>) {
         self.start_unseen.store(
             is_first && !start_command::is_visible(self.prefix(), tree),
@@ -259,8 +262,8 @@ impl Kong {
         );
     }
 
-    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. One that repeats kong.conf leaves no
-    /// trace in the running Kong.
+    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. One that
+    /// repeats kong.conf leaves no trace in the running Kong.
     fn hidden_variables_warning(&self, names: &[String]) -> Option<Failure> {
         if supervised::is_supervised() {
             return None;
@@ -371,7 +374,8 @@ impl Kong {
         };
     }
 
-    /// Takes the loaded plugins from `root`, the answer to `GET /`, or infers them if Kong cannot tell.
+    /// Takes the loaded plugins from `root`, the answer to `GET /`, or infers them if Kong cannot
+    /// tell.
     fn observe_loaded_plugins(
         &self,
         prepared: &KongEnv,
@@ -436,8 +440,8 @@ impl Kong {
         }
     }
 
-    /// Infers the loaded plugins without the Admin API, from the proof or from files that were prepared before the workers
-    /// started. `None` when neither is known.
+    /// Infers the loaded plugins without the Admin API, from the proof or from files that were
+    /// prepared before the workers started. `None` when neither is known.
     fn infer_loaded_plugins(&self, prepared: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
         let tree = ProcessTree::of(self.prefix())?;
         let mut names = prepared.dialect.expand_bundled(&prepared.plugins().ok()?);
@@ -460,7 +464,8 @@ impl Kong {
         readiness
     }
 
-    /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a connection to its database.
+    /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a
+    /// connection to its database.
     pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
         let was_ready = self
             .ready_at

@@ -17,7 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) type OutageCache = Mutex<Option<(Instant, Vec<Failure>)>>;
 
 impl Kong {
-    /// One failure for each server that is down. While servers may still be starting, the last result stands.
+    /// One failure for each server that is down. While servers may still be starting, the last
+    /// result stands.
     pub(super) async fn server_outages(
         &self,
         prepared: &KongEnv,

@@ -1,7 +1,8 @@
 //! Warns when the Kong on the disk is another version than the running one, and would not start.
 //!
-//! A package upgrade leaves the running Kong alone, so a plugin that breaks shows only at the next restart. Observations
-//! notice the difference. The test takes seconds, so a task of its own runs it.
+//! A package upgrade leaves the running Kong alone, so a plugin that breaks shows only at the next
+//! restart. Observations notice the difference. The test takes seconds, so a task of its own runs
+//! it.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,11 +20,12 @@ use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
 use crate::gateway::{KongObservation, Preflight, WantedPlugins};
 
 const TICK: Duration = Duration::from_secs(1);
-/// The pause between two tests of the same files doubles from the first to the last. The agent does not watch all that
-/// matters: an upgrade may be half done, or a missing rock may arrive.
+/// The pause between two tests of the same files doubles from the first to the last. The agent does
+/// not watch all that matters: an upgrade may be half done, or a missing rock may arrive.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(160);
-/// How often to run `kong version` although no known file changed; more often if Kong's tree is unknown.
+/// How often to run `kong version` although no known file changed; more often if Kong's tree is
+/// unknown.
 const VERSION_PAUSE: Duration = Duration::from_secs(300);
 const VERSION_PAUSE_WITHOUT_TREE: Duration = Duration::from_secs(30);
 
@@ -37,7 +39,8 @@ struct Upgrade {
 
 #[derive(Debug, Default)]
 pub(crate) struct UpgradeWatch {
-    /// The oldest serving worker, or the master before its first worker, and the version that it runs.
+    /// The oldest serving worker, or the master before its first worker, and the version that it
+    /// runs.
     worker: Option<(ProcessId, Option<KongVersion>)>,
     upgrade: Option<Upgrade>,
     /// The result of the last test of `upgrade`.
@@ -45,7 +48,8 @@ pub(crate) struct UpgradeWatch {
 }
 
 impl UpgradeWatch {
-    /// Names the cause if settings differ because another Kong renders them. The usual advice, a reload, would be wrong.
+    /// Names the cause if settings differ because another Kong renders them. The usual advice, a
+    /// reload, would be wrong.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         if failure.code != Code::EFFECTIVE_CONFIG_DIFFERS {
             return failure;
@@ -76,7 +80,8 @@ impl LastTest {
     }
 }
 
-/// The beginning of every warning. `kctl status` before 0.4.0 takes the version from its second word.
+/// The beginning of every warning. `kctl status` before 0.4.0 takes the version from its second
+/// word.
 impl fmt::Display for Upgrade {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let running = self
@@ -122,7 +127,8 @@ impl Upgrade {
     }
 }
 
-/// Drops the node's own directory from the paths in Kong's message, so that the status lists all such nodes together.
+/// Drops the node's own directory from the paths in Kong's message, so that the status lists all
+/// such nodes together.
 fn without_lua_roots(failure: Failure) -> Failure {
     let words: Vec<_> = failure.message.split(' ').map(strip_lua_root).collect();
     Failure {
@@ -131,7 +137,8 @@ fn without_lua_roots(failure: Failure) -> Failure {
     }
 }
 
-/// Shortens a word that is the path of a plugin's file, or of a file in a link directory (`gen/N/`).
+/// Shortens a word that is the path of a plugin's file, or of a file in a link directory
+/// (`gen/N/`).
 fn strip_lua_root(word: &str) -> String {
     let path = if let Some(at) = word.find("/kong/plugins/") {
         &word[at + 1..]
@@ -147,8 +154,8 @@ fn strip_lua_root(word: &str) -> String {
 }
 
 impl Kong {
-    /// Compares the running Kong with the one on the disk, and adds the warning of the last test to `observation`.
-    /// `must_infer_version`: Kong runs, but has no API that tells its version.
+    /// Compares the running Kong with the one on the disk, and adds the warning of the last test to
+    /// `observation`. `must_infer_version`: Kong runs, but has no API that tells its version.
     pub(super) fn observe_upgrade(
         &self,
         tree: Option<&ProcessTree>,
@@ -217,7 +224,8 @@ impl Kong {
         }
     }
 
-    /// Runs a test and records its verdict. Returns `None` if none was due, or if it does not count.
+    /// Runs a test and records its verdict. Returns `None` if none was due, or if it does not
+    /// count.
     async fn test_upgrade_if_due(&self, last_test: Option<&LastTest>) -> Option<LastTest> {
         let (on_disk, last_verdict) = {
             let state = self.upgrade.lock();

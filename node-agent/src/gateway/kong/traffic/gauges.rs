@@ -18,7 +18,8 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessId;
 use crate::gateway::{Pace, TrafficSample};
 
-/// `/status` costs Kong a connection to its database. An idle node is asked only to learn what is in flight without traffic.
+/// `/status` costs Kong a connection to its database. An idle node is asked only to learn what is
+/// in flight without traffic.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two requests for `/metrics`. Prometheus usually scrapes as often.
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
@@ -30,7 +31,8 @@ const METRICS_PAUSE_FACTOR: u32 = 10;
 const NOISE: u64 = 1;
 /// Each new worker connects to Kong's event broker with a request, often twice.
 const BROKER_REQUESTS_PER_WORKER: u64 = 2;
-/// New workers take this long to connect to the broker. Until then, the idle level would be too low.
+/// New workers take this long to connect to the broker. Until then, the idle level would be too
+/// low.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// A request that fails sooner says nothing about the workers.
 const NOTABLE_WAIT: Duration = Duration::from_millis(250);
@@ -96,7 +98,8 @@ impl Readings {
         }
     }
 
-    /// Forgets the idle level: nginx counts the requests of a worker that died as in flight for ever.
+    /// Forgets the idle level: nginx counts the requests of a worker that died as in flight for
+    /// ever.
     pub fn on_worker_died(&mut self) {
         self.idle_level = None;
     }

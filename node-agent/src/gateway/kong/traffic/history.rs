@@ -1,5 +1,5 @@
-//! Reads the responses and errors from before the agent's start out of Kong's logs, so that a change
-//! right after that start has a baseline to be compared with.
+//! Reads the responses and errors from before the agent's start out of Kong's logs, so that a
+//! change right after that start has a baseline to be compared with.
 
 use std::fs;
 
@@ -107,7 +107,8 @@ fn read_responses(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Tim
                 continue;
             };
 
-            // These lines are not matched with the error log, so every gateway error is an upstream's.
+            // These lines are not matched with the error log, so every gateway error is an
+            // upstream's.
             let mut counts = Counts::default();
             let gateway_errors = reader.count_line(line, &mut counts);
             counts.upstream_errors += gateway_errors;

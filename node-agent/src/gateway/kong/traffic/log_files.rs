@@ -52,7 +52,8 @@ impl LogPaths {
     }
 }
 
-/// The file of a setting like `logs/access.log combined`. Kong's standard streams are not the agent's.
+/// The file of a setting like `logs/access.log combined`. Kong's standard streams are not the
+/// agent's.
 fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
     match setting.split_whitespace().next().unwrap_or_default() {
         "/dev/stdout" => Stream::Output

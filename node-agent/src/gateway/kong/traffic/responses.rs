@@ -1,8 +1,8 @@
 //! Counts the proxy's responses by their status, from the lines of its access log.
 //!
-//! A *gateway error* is a 502, 503 or 504 for which the line names no upstream. Either Kong answered
-//! for an upstream that failed, or a plugin sent it. Only the error log can tell which, so gateway
-//! errors are returned separately.
+//! A *gateway error* is a 502, 503 or 504 for which the line names no upstream. Either Kong
+//! answered for an upstream that failed, or a plugin sent it. Only the error log can tell which, so
+//! gateway errors are returned separately.
 
 use std::path::Path;
 

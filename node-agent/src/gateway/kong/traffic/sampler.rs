@@ -184,7 +184,8 @@ impl Sampler {
         totals
     }
 
-    /// The latest exit of each server that has had one since the last sample. A server restarts at most once a second.
+    /// The latest exit of each server that has had one since the last sample. A server restarts at
+    /// most once a second.
     fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
         let in_use_since = process::time_of(process::ticks_of(prepared.modified));
         let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));

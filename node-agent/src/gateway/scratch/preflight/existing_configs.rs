@@ -30,7 +30,8 @@ pub struct ExistingConfigs {
     pub entities: Vec<Entity>,
     /// Their secret fields, besides those that the schema marks.
     pub secrets: BTreeSet<String>,
-    /// The Kong that has them, to find the names of their routes, services and consumers; `None` on a data plane.
+    /// The Kong that has them, to find the names of their routes, services and consumers; `None` on
+    /// a data plane.
     pub node_api: Option<AdminApi>,
     /// These fields have a value, so they are not missing if the new release requires them.
     pub hidden: HiddenFields,
@@ -146,7 +147,8 @@ impl ExistingConfigs {
     }
 }
 
-/// The configurations as a declarative file, with a placeholder for each entity that they are attached to.
+/// The configurations as a declarative file, with a placeholder for each entity that they are
+/// attached to.
 pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
     let mut plugins = Vec::new();
     let mut targets = BTreeSet::new();

@@ -1,7 +1,7 @@
 //! Builds the settings of a scratch Kong: those that it inherits from the node, and its own.
 //!
-//! The node's settings are its kong.conf, overridden by `KONG_*` variables. `inheritance.rs` selects
-//! the safe ones. The parse check and the boot check then each add their own listeners.
+//! The node's settings are its kong.conf, overridden by `KONG_*` variables. `inheritance.rs`
+//! selects the safe ones. The parse check and the boot check then each add their own listeners.
 
 use std::path::Path;
 
@@ -128,7 +128,8 @@ impl Settings {
         })
     }
 
-    /// Adds the hint that a plugin's own error may come from a variable that only the node's Kong has.
+    /// Adds the hint that a plugin's own error may come from a variable that only the node's Kong
+    /// has.
     pub fn add_environment_hint(&self, failure: Failure) -> Failure {
         if !self.lacks_kongs_variables
             || !matches!(
@@ -157,7 +158,8 @@ impl Settings {
         settings
     }
 
-    /// As [`Self::for_parse`], with a list of only the Lua plugins; `None` on a node without plugin servers.
+    /// As [`Self::for_parse`], with a list of only the Lua plugins; `None` on a node without plugin
+    /// servers.
     pub fn without_external_plugins(&self) -> Option<ScratchConfig> {
         let mut settings = self.for_parse();
         settings.set("plugins", self.lua_plugins.as_ref()?.join(","));

@@ -122,7 +122,8 @@ impl Entry {
         Value::Object(fields)
     }
 
-    /// The entity as Kong validates it again after an error: with its parent and with resolved references.
+    /// The entity as Kong validates it again after an error: with its parent and with resolved
+    /// references.
     pub fn resolved_form(&self) -> Value {
         let mut fields = self.fields.clone();
         if let Some((field, id)) = &self.parent {

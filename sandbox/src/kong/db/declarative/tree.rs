@@ -81,8 +81,8 @@ impl Tree {
         }
     }
 
-    /// Completes all entities. Returns the errors in the shape of the file, or the message with which Kong fails.
-    /// `has_root_errors` says that other parts of the file have errors.
+    /// Completes all entities. Returns the errors in the shape of the file, or the message with
+    /// which Kong fails. `has_root_errors` says that other parts of the file have errors.
     pub fn complete(
         &mut self,
         has_root_errors: bool,
@@ -140,7 +140,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Entities that exist twice and references that match nothing, or the message with which Kong fails.
+    /// Entities that exist twice and references that match nothing, or the message with which Kong
+    /// fails.
     pub fn find_conflicts(&self) -> Result<Map<String, Value>, String> {
         let mut errors = Value::Object(Map::new());
         self.find_duplicates(&mut errors);

@@ -1,4 +1,5 @@
-//! The Rust functions that the stand-in's Lua code calls during `Kong.init` and `kong config parse`.
+//! The Rust functions that the stand-in's Lua code calls during `Kong.init` and
+//! `kong config parse`.
 
 use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::{Value, json};

@@ -107,9 +107,9 @@ pub fn request_log_context(request: &Table) -> String {
     )
 }
 
-/// Whether a worker could open a file. A master that runs as root starts its workers as `nobody`. The stand-in's
-/// workers keep root's rights and check the mode bits instead. They ignore the mode of directories directly below the
-/// temporary directory, because those of tests are private.
+/// Whether a worker could open a file. A master that runs as root starts its workers as `nobody`.
+/// The stand-in's workers keep root's rights and check the mode bits instead. They ignore the mode
+/// of directories directly below the temporary directory, because those of tests are private.
 fn is_readable_by_workers(path: &Path) -> bool {
     const OTHERS_READ: u32 = 0o004;
     const OTHERS_SEARCH: u32 = 0o001;

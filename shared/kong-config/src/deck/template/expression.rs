@@ -141,8 +141,8 @@ struct Expression<'a> {
 }
 
 impl Expression<'_> {
-    /// Evaluates commands that are joined by `|`; each passes its value on as the last argument of the next.
-    /// The recursion is at most [`MAX_TOKENS`] deep.
+    /// Evaluates commands that are joined by `|`; each passes its value on as the last argument of
+    /// the next. The recursion is at most [`MAX_TOKENS`] deep.
     fn evaluate_pipeline(&mut self, end: &Token) -> Result<Token, ExpressionError> {
         let mut piped_value = None;
         loop {

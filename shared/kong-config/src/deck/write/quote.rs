@@ -26,7 +26,8 @@ pub(super) fn quote_if_needed(text: &str) -> Cow<'_, str> {
 pub(super) fn format_block_scalar(text: &str, indent: usize) -> Option<String> {
     let lines = text.trim_end_matches('\n');
     let last_line = lines.rsplit('\n').next().unwrap_or_default();
-    // Readers guess the indentation from the first line, and treat a last line of blanks differently.
+    // Readers guess the indentation from the first line, and treat a last line of blanks
+    // differently.
     let is_ambiguous = lines.starts_with([' ', '\t', '\n']) || last_line.trim().is_empty();
     let has_special_chars = text.contains(|c: char| c != '\n' && c != '\t' && needs_escape(c));
     if !text.contains('\n') || is_ambiguous || has_special_chars || is_template(text) {

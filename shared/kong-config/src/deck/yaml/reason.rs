@@ -80,7 +80,8 @@ pub(crate) fn explain(kind: &ErrorKind) -> FatalError {
     }
 }
 
-/// Finds a no-break space after a colon or in the indentation. Text from web pages has them, and nobody can see them.
+/// Finds a no-break space after a colon or in the indentation. Text from web pages has them, and
+/// nobody can see them.
 pub(super) fn find_no_break_space(text: &str) -> Option<usize> {
     text.lines()
         .position(|line| {

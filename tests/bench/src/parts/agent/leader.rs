@@ -1,4 +1,5 @@
-//! A leader without consensus, for one agent: it sends the specs that the benchmark gives it, and serves their artifacts.
+//! A leader without consensus, for one agent: it sends the specs that the benchmark gives it, and
+//! serves their artifacts.
 //!
 //! A real leader splits a change into steps with barriers. Their time is not the agent's.
 

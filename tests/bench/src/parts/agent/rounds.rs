@@ -66,7 +66,8 @@ impl Measurement {
         let mut gaps = [0.0; 3];
         let mut extra_commands = Vec::new();
         for command in timed_commands {
-            // Additional commands are work of the agent: their time counts as part of the gap in which they ran.
+            // Additional commands are work of the agent: their time counts as part of the gap in
+            // which they ran.
             let Some(index) = BASELINE_COMMANDS
                 .iter()
                 .position(|kind| *kind == command.kind)

@@ -1,5 +1,5 @@
-//! The state of a cluster after 50 installs that succeeded on every node. It is built by the same commands as in a real
-//! cluster, and another install can be started.
+//! The state of a cluster after 50 installs that succeeded on every node. It is built by the same
+//! commands as in a real cluster, and another install can be started.
 
 use std::collections::BTreeMap;
 

@@ -30,7 +30,8 @@ impl ByHand {
         Self { cluster, nodes }
     }
 
-    /// Copies the files of `source`, edits kong.conf, runs `kong prepare` and `kong reload`, and waits for the new version.
+    /// Copies the files of `source`, edits kong.conf, runs `kong prepare` and `kong reload`, and
+    /// waits for the new version.
     pub fn install(&self, source: &Path, name: &str, version: &str) {
         for node in &self.nodes {
             let conf = str_field(node, "conf");

@@ -30,7 +30,8 @@ mod pb {
 }
 
 const MEMBERS: usize = 3;
-/// Without this flag, which old versions lack, etcd passes encrypted gRPC through a slower HTTP server.
+/// Without this flag, which old versions lack, etcd passes encrypted gRPC through a slower HTTP
+/// server.
 const SEPARATE_HTTP_FLAG: &str = "--listen-client-http-urls";
 
 #[derive(Debug)]
@@ -137,7 +138,8 @@ impl Etcd {
             };
             let status = answer.into_inner();
             if status.leader != 0 && status.header.is_some_and(|h| h.member_id == status.leader) {
-                // The first leader of new members can lose the next election, so a write must succeed first.
+                // The first leader of new members can lose the next election, so a write must
+                // succeed first.
                 let put = PutRequest {
                     key: b"first".to_vec(),
                     value: value().into(),
@@ -204,7 +206,8 @@ impl Client for EtcdClient {
     }
 }
 
-/// Encrypts every connection that it opens. kctl's own clients insist on TLS 1.3, which etcd 3.4 lacks.
+/// Encrypts every connection that it opens. kctl's own clients insist on TLS 1.3, which etcd 3.4
+/// lacks.
 #[derive(Debug)]
 struct Tls(Arc<ClientConfig>);
 

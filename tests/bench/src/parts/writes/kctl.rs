@@ -22,7 +22,8 @@ pub struct Kctl {
 }
 
 impl Kctl {
-    /// Starts the members and registers `nodes` nodes. Their agents leave again, because etcd has no watchers either.
+    /// Starts the members and registers `nodes` nodes. Their agents leave again, because etcd has
+    /// no watchers either.
     pub async fn start(dir: &Path, nodes: usize) -> Self {
         let members = Members::start(&dir.join("members"), true);
         let leader = members.leader().await;

@@ -207,7 +207,8 @@ async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it(
         "function H:init_worker() error('boom in init_worker') end",
     );
 
-    // A worker that failed to initialize logs that again for each request. One arrives just before the second reload.
+    // A worker that failed to initialize logs that again for each request. One arrives just before
+    // the second reload.
     let log = node.prefix().join("logs/error.log");
     let count_worker_errors = || {
         fs::read_to_string(&log)

@@ -91,8 +91,8 @@ async fn an_edit_keeps_the_symlink_and_mode_of_kong_conf_and_makes_a_backup() {
 
 #[tokio::test]
 async fn a_configuration_that_would_lose_its_lua_path_is_not_changed() {
-    // Kong was started with a `LUA_PATH`, which is now in nginx's configuration. Preparing it again would lose the
-    // path.
+    // Kong was started with a `LUA_PATH`, which is now in nginx's configuration. Preparing it again
+    // would lose the path.
     let node =
         Node::new("plugins = bundled\n").with_environment(&[("LUA_PATH", "/somewhere/?.lua;;")]);
     node.start();

@@ -23,7 +23,8 @@ async fn a_plugin_is_installed_verified_and_removed_without_a_trace() {
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
     assert_eq!(kong.prove_running(&wanted).await, Ok(()));
 
-    // Repeating the change does nothing and sends no SIGHUP. Another agent on the same node sees the same state.
+    // Repeating the change does nothing and sends no SIGHUP. Another agent on the same node sees
+    // the same state.
     let workers = node.workers();
     enact(&kong, &wanted, &no_plugin).await.unwrap();
     let kong = node.gateway();
@@ -125,7 +126,8 @@ async fn a_foreign_reload_does_not_confuse_the_verification() {
     let wanted = node.write_plugin("hello", "1.0.0", "");
     let no_plugin = without("hello");
 
-    // Another process reloads Kong when the verification begins, and just before the agent's own reload.
+    // Another process reloads Kong when the verification begins, and just before the agent's own
+    // reload.
     let progress = |word: StepWord| {
         if matches!(word, StepWord::Reloading | StepWord::Proving) {
             node.signal("HUP");
@@ -151,7 +153,8 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     let no_plugin = without("hello");
     enact(&kong, &first, &no_plugin).await.unwrap();
 
-    // kong.conf was edited and prepared by hand, but Kong did not reload, so it still runs the old configuration.
+    // kong.conf was edited and prepared by hand, but Kong did not reload, so it still runs the old
+    // configuration.
     let second = node.write_plugin("hello", "1.0.0", "local other = true");
     let [old, new] = [&first, &second].map(|w| w.link_dir.clone().unwrap().display().to_string());
     node.write_conf(&node.read_conf().replace(&old, &new));
@@ -171,7 +174,8 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     );
     assert!(kong.prove_running(&second).await.is_err());
 
-    // Kong replaces killed workers by new ones with the old code. They are newer than the prepared configuration.
+    // Kong replaces killed workers by new ones with the old code. They are newer than the prepared
+    // configuration.
     let workers = node.workers();
     for pid in &workers {
         kill(&(*pid).into());
@@ -232,7 +236,8 @@ async fn the_link_dir_of_old_workers_stays_in_use() {
         })
     });
 
-    // Right after the reload workers can miss a new configuration, so send it until a request arrives.
+    // Right after the reload workers can miss a new configuration, so send it until a request
+    // arrives.
     kctl_tests::until("the request to reach the upstream", || {
         node.create("/config", json!({ "config": text }));
         wait_for_request

@@ -1,5 +1,5 @@
-//! `apply = "restart"` on versions of Kong that could also reload: each change starts a new master and sends no SIGHUP.
-//! The verification is the same.
+//! `apply = "restart"` on versions of Kong that could also reload: each change starts a new master
+//! and sends no SIGHUP. The verification is the same.
 
 use std::fs;
 use std::time::Duration;
@@ -83,8 +83,8 @@ async fn changes_restart_older_versions_of_kong() {
     }
 }
 
-/// A failed start leaves no Kong running. After a successful start the verification can still fail. Both are rolled
-/// back.
+/// A failed start leaves no Kong running. After a successful start the verification can still fail.
+/// Both are rolled back.
 #[tokio::test]
 async fn a_failed_change_is_rolled_back_by_another_restart() {
     let node = Node::started("plugins = bundled\n");

@@ -1,4 +1,5 @@
-//! Nodes whose nginx has more than Kong's own configuration: a custom template, edits by hand, the stream subsystem.
+//! Nodes whose nginx has more than Kong's own configuration: a custom template, edits by hand, the
+//! stream subsystem.
 
 use std::fs;
 use std::net::TcpStream;

@@ -89,7 +89,8 @@ async fn assert_life_cycle(version: &str) {
     assert_eq!(node.read_conf(), conf, "{version}");
 }
 
-/// Before 3.0 Kong checks PRIORITY only when it sorts the handlers. A scratch Kong does this when its worker starts.
+/// Before 3.0 Kong checks PRIORITY only when it sorts the handlers. A scratch Kong does this when
+/// its worker starts.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_priority_is_found_before_the_reload() {
     let Some(node) = Node::of_version("2.8.5") else {
@@ -101,7 +102,8 @@ async fn an_invalid_priority_is_found_before_the_reload() {
     assert!(failure.message.contains("attempt to compare"), "{failure}");
 }
 
-/// A configuration that does not load is found by the preflight, or rolled back in versions without one.
+/// A configuration that does not load is found by the preflight, or rolled back in versions without
+/// one.
 async fn assert_broken_plugin_fails(version: &str) {
     let Some(node) = Node::of_version(version) else {
         return;

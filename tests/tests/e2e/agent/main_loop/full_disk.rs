@@ -1,5 +1,5 @@
-//! Plugins that do not fit on the disk: no partial release remains, the running configuration does not change, and the
-//! agent continues once there is free space.
+//! Plugins that do not fit on the disk: no partial release remains, the running configuration does
+//! not change, and the agent continues once there is free space.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,8 @@ const MIB: u64 = 1 << 20;
 /// The exit code with which a test ends an agent that reports that it waits.
 const WAITING: i32 = 5;
 
-/// A node whose plugin files go to a small file system, and the state that a failed install must not change.
+/// A node whose plugin files go to a small file system, and the state that a failed install must
+/// not change.
 struct SmallDiskNode {
     fixture: AgentFixture,
     disk: SmallFilesystem,
@@ -86,8 +87,8 @@ impl SmallDiskNode {
     /// Returns the file that takes the space.
     ///
     /// After its check, the agent creates a staging directory and queues the writes for a blocking
-    /// thread. The runtime must have only one such thread. This function keeps it occupied, and lets
-    /// queued work pass only while there is no staging directory.
+    /// thread. The runtime must have only one such thread. This function keeps it occupied, and
+    /// lets queued work pass only while there is no staging directory.
     async fn fill_disk_before_first_write(&self) -> PathBuf {
         let started_at = Instant::now();
         let mut blocker = occupy_blocking_thread();

@@ -69,7 +69,8 @@ impl Machine {
         }
     }
 
-    /// Makes the change without a fault. Returns the points that the agent passed, in order, each once.
+    /// Makes the change without a fault. Returns the points that the agent passed, in order, each
+    /// once.
     pub fn apply(&mut self, change: Change) -> Vec<String> {
         let trace = self.dir.path("trace");
         let _ = fs::remove_file(&trace);
@@ -155,7 +156,8 @@ impl Machine {
         output.status.code()
     }
 
-    /// Restarts Kong as after a power failure: kills it, and starts it with the files on disk, like its supervisor.
+    /// Restarts Kong as after a power failure: kills it, and starts it with the files on disk, like
+    /// its supervisor.
     fn power_cycle_kong(&self) {
         let master = self.node.pid().unwrap();
         // Stop the master first, so that it starts no more workers.
@@ -227,7 +229,8 @@ impl Machine {
         let conf = self.node.read_conf();
         self.assert_conf_is_complete(&conf);
 
-        // The path may be out of date while `plugins` does not list the plugin, but not while it does.
+        // The path may be out of date while `plugins` does not list the plugin, but not while it
+        // does.
         if self.lists_plugin(&conf) {
             let link_dir = self.link_dir_in(&conf).expect("a directive with a path");
             assert!(

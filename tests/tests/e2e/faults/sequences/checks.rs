@@ -149,7 +149,8 @@ pub fn assert_fixes_parse(status: &Value) {
 /// Checks that kctl's own parser accepts every command that `text` suggests.
 pub fn assert_commands_parse(text: &str) {
     for command in suggested_commands(text) {
-        // kctl rejects this format and this directory right after it has parsed its arguments, so nothing runs.
+        // kctl rejects this format and this directory right after it has parsed its arguments, so
+        // nothing runs.
         let mut kctl = Command::new(kctl_binary());
         kctl.args(command.split(' '))
             .args(["-o", "sarif"])

@@ -181,8 +181,8 @@ impl Gateway {
 
 /// Restarts the node's Kong with the settings that the setup needs.
 fn configure(node: &Value, setup: Setup) {
-    // With one worker, a single websocket keeps a whole set of old workers. With several, Kong 3.4 itself can give a
-    // plugin in Go the wrong configuration.
+    // With one worker, a single websocket keeps a whole set of old workers. With several, Kong 3.4
+    // itself can give a plugin in Go the wrong configuration.
     let workers = if setup.connections == Connections::Websockets || setup.language == Language::Go
     {
         "1"

@@ -1,4 +1,5 @@
-//! A script names a gateway and the commands that a user runs on it. It comes from a seed, or from text.
+//! A script names a gateway and the commands that a user runs on it. It comes from a seed, or from
+//! text.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! An upstream that answers 200 or echoes an upgraded connection, and clients that keep such a connection open.
+//! An upstream that answers 200 or echoes an upgraded connection, and clients that keep such a
+//! connection open.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -329,7 +329,8 @@ fn every_problem_fixed_on_the_way_is_reported() {
     assert_eq!(doctor_exit_code(&node, &[]), 0);
 }
 
-/// Starts a server that answers with `body` if a request has the token, and with 401 otherwise. Returns its port.
+/// Starts a server that answers with `body` if a request has the token, and with 401 otherwise.
+/// Returns its port.
 fn start_token_server(token: &'static str, body: String) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();

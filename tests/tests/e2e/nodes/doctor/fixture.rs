@@ -117,7 +117,8 @@ pub fn finding_codes(report: &Value) -> Vec<&str> {
         .collect()
 }
 
-/// Runs the doctor. Asserts the code of its first finding and the exit code for that severity, and returns the finding.
+/// Runs the doctor. Asserts the code of its first finding and the exit code for that severity, and
+/// returns the finding.
 pub fn expect_first_finding(node: &Node, code: &str) -> Value {
     let (exit_status, report) = doctor(node, &[]);
     assert_eq!(finding_codes(&report).first(), Some(&code), "{report:#}");

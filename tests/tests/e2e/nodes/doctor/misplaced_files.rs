@@ -1,5 +1,5 @@
-//! Plugins whose files are on the node, but not where Kong looks for them. The doctor names the fix and keeps them
-//! listed.
+//! Plugins whose files are on the node, but not where Kong looks for them. The doctor names the fix
+//! and keeps them listed.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! The doctor on other versions of Kong, all played by the stand-in: it reads the format of each version, or rejects
-//! it.
+//! The doctor on other versions of Kong, all played by the stand-in: it reads the format of each
+//! version, or rejects it.
 
 use std::fs;
 use std::os::unix::fs::symlink;

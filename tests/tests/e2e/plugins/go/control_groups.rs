@@ -63,7 +63,8 @@ impl Unit {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Runs a command in the unit. `wrapper` is a command to run it under, such as `unshare`, or empty.
+    /// Runs a command in the unit. `wrapper` is a command to run it under, such as `unshare`, or
+    /// empty.
     fn run(&self, wrapper: &str, command: &Command) -> KctlOutput {
         let enter: String = self
             .procs_files()

@@ -76,7 +76,8 @@ fn replace_takes_over_a_server_that_kong_ran() {
     let nodes = cluster.nodes();
     let node = &nodes[0];
 
-    // Kong ends its own server with the first worker, so a second one could lose it in the middle of a request.
+    // Kong ends its own server with the first worker, so a second one could lose it in the middle
+    // of a request.
     let one_worker = ("nginx_main_worker_processes", "1");
     restart_with_settings(
         node,

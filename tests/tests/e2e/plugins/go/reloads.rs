@@ -24,7 +24,8 @@ use serde_json::{Value, json};
 use super::{NEWEST_KONG, conf, install, lua_dir, start_guarded_cluster, wait_for_single_server};
 use crate::fixtures::output::assert_contains;
 
-/// A request whose head is not complete yet. It keeps its worker over a reload, and reaches the plugin only at its end.
+/// A request whose head is not complete yet. It keeps its worker over a reload, and reaches the
+/// plugin only at its end.
 struct SlowRequest(TcpStream);
 
 impl SlowRequest {
@@ -137,7 +138,8 @@ fn every_kind_of_reload_gets_its_own_server() {
                 .ok(),
         )
     });
-    // A scratch Kong has no database, so this release fails only after the reload, and is rolled back.
+    // A scratch Kong has no database, so this release fails only after the reload, and is rolled
+    // back.
     let code = "function Handler:init_worker() assert(kong.configuration.database == 'off') end";
     let broken = plugins::with_code(root, "hello", "3.0.0", code);
     assert_replaces_server(&|| {
@@ -220,7 +222,8 @@ fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
     install_hello("1.0.0").ok();
     install_hello("2.0.0").ok();
 
-    // The first variable ends a program in Go at its start, and the second ends the stand-in's server.
+    // The first variable ends a program in Go at its start, and the second ends the stand-in's
+    // server.
     let fatal_variables =
         "[kong.server_env.my-auth]\nGOMEMLIMIT = 'bad'\nLD_TRACE_LOADED_OBJECTS = '1'\n";
     let config = kong.directory().join("local.toml");

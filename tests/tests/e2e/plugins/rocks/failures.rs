@@ -1,7 +1,8 @@
 //! What kctl does when a rocks server fails.
 //!
 //! Anyone can publish a rock with a private rock's name on a public server. So a failure of a
-//! private server must not make kctl fall back to the next one. It skips only a mirror that is down.
+//! private server must not make kctl fall back to the next one. It skips only a mirror that is
+//! down.
 //!
 //! `server.fail(suffix, response)` sends `response` for every path that ends with `suffix`.
 
@@ -107,7 +108,8 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
         &["DOWNLOAD_FAILED"],
     );
 
-    // A port that refuses, TLS that fails, credentials for the other scheme, and a lost file of credentials.
+    // A port that refuses, TLS that fails, credentials for the other scheme, and a lost file of
+    // credentials.
     private.recover();
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();

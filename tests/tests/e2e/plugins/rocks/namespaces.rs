@@ -5,7 +5,8 @@ use kctl_tests::rocks::{TestRock, WebServer};
 use super::{Home, assert_fails_with};
 use crate::fixtures::output::assert_contains;
 
-/// The main manifest, Alice and Bob each have a library `acl`; Alice has a fork of `guard` that needs hers.
+/// The main manifest, Alice and Bob each have a library `acl`; Alice has a fork of `guard` that
+/// needs hers.
 fn home_with_namespaces() -> Home {
     let home = Home::with_rocks(&[
         TestRock::plugin("guard", "9-1", &[], None),

@@ -8,7 +8,8 @@ use super::assert_fails_with;
 use super::cluster::kctl;
 use crate::fixtures::output::assert_contains;
 
-/// Runs a command line with these servers in the configuration. `http://luarocks.org` is the directory `public`.
+/// Runs a command line with these servers in the configuration. `http://luarocks.org` is the
+/// directory `public`.
 fn kctl_with_servers(cluster: &Cluster, servers: &str, line: &str) -> KctlOutput {
     let config = cluster.temp().join("rocks.toml");
     let context = std::fs::read_to_string(cluster.dir.join("kctl.toml")).unwrap();

@@ -54,7 +54,8 @@ fn a_requirement_is_normalized_and_an_invalid_one_is_rejected() {
 
 const OPERATORS: [&str; 7] = ["<", "<=", "==", "~=", ">=", ">", "~>"];
 
-/// Prints for each line `A B` a digit for each operator: whether `A` satisfies the constraint with `B`.
+/// Prints for each line `A B` a digit for each operator: whether `A` satisfies the constraint with
+/// `B`.
 const COMPARE_SCRIPT: &str = r#"
 local vers = require "luarocks.core.vers"
 for line in io.lines() do

@@ -56,7 +56,8 @@ pub fn write_member_config(workstation: &Workstation, id: u64, name: &str) -> Me
     MemberFile::write(workstation.dir(), id, "https", &keys)
 }
 
-/// Whether OpenSSL, which trusts only `root`, gets the member's health check. `options` are for `openssl s_client`.
+/// Whether OpenSSL, which trusts only `root`, gets the member's health check. `options` are for
+/// `openssl s_client`.
 fn is_healthy(
     workstation: &Workstation,
     member: &MemberFile,

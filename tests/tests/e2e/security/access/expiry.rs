@@ -31,7 +31,8 @@ fn kctl_days_ahead(days: u32) -> Command {
 #[test]
 fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     let cluster = Cluster::start_with(3, 3, &["--no-restart"]);
-    // The first certificates of a development cluster last a year. Those that the cluster issues last a week.
+    // The first certificates of a development cluster last a year. Those that the cluster issues
+    // last a week.
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
     until("new certificates", || {
         (cluster.kctl(&["cluster", "ca", "rotate", "--retire"]).code == 0).then_some(())

@@ -251,8 +251,8 @@ fn no_output_or_exit_code_for_another_caller_depends_on_a_secret() {
         KctlOutput::from(diff.env("KCTL_TOKEN", token).output().unwrap())
     };
 
-    // Three ways in which a diff could reveal the secret: a direct guess; a change of another field,
-    // whose plan has a fingerprint; and a change that Kong rejects because of the secret.
+    // Three ways in which a diff could reveal the secret: a direct guess; a change of another
+    // field, whose plan has a fingerprint; and a change that Kong rejects because of the secret.
     let configs = [
         "{message: opensesame}",
         "{message: '****', status_code: 418}",

@@ -57,8 +57,8 @@ impl Follower {
         follower
     }
 
-    /// Creates a token while the relay is cut, and passes it to `send_request`. Reconnects the relay
-    /// only after the follower has begun to catch up. Returns the result of the request.
+    /// Creates a token while the relay is cut, and passes it to `send_request`. Reconnects the
+    /// relay only after the follower has begun to catch up. Returns the result of the request.
     fn request_with_delayed_token<T: Send + Debug>(
         &self,
         cluster: &Cluster,

@@ -271,7 +271,8 @@ fn rest_calls_have_the_access_rules_and_size_limits_of_their_grpc_methods() {
     let [anonymous, viewer, operator] =
         [None, Some("viewer"), Some("operator")].map(|role| Curl::new(&cluster, &member, role));
 
-    // Only the last byte exceeds the limit. The member closes the connection then, and curl would fail to send more.
+    // Only the last byte exceeds the limit. The member closes the connection then, and curl would
+    // fail to send more.
     let just_too_large = json!({ "token": "x".repeat(65_537 - r#"{"token":""}"#.len()) });
     let (status, answer) = anonymous.post("AuthService/Certify", &just_too_large);
     assert_eq!(status, 413, "{answer}");

@@ -57,7 +57,8 @@ fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
         return;
     };
 
-    // Kong's user gets the directory, and the keeper is replaced by a script that root must not run.
+    // Kong's user gets the directory, and the keeper is replaced by a script that root must not
+    // run.
     let former_dir = site.kong.path("lua_dir");
     fs::remove_file(&keeper).unwrap();
     write_with_mode(

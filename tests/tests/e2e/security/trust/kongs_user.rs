@@ -163,7 +163,8 @@ fn root_does_not_write_through_a_link_in_a_scratch_directory() {
     let root_file = site.path("roots");
     write_with_mode(&root_file, ROOT_SECRET, 0o600);
 
-    // After Kong rejects a declarative file, the agent writes an empty one. Put a link in its place.
+    // After Kong rejects a declarative file, the agent writes an empty one. Put a link in its
+    // place.
     site.before_each_command(&format!(
         "case $3 in *kong.yml) ln -s {} \"${{5%/*}}/empty.yml\"; echo rejected >&2; exit 1;; esac",
         root_file.display()
@@ -286,7 +287,8 @@ fn links_made_by_root_keep_working_after_the_package_changes_their_owner() {
         };
         let settings = without_database(&site);
 
-        // Root links the files as Kubernetes does for a ConfigMap. The package then chowns the links.
+        // Root links the files as Kubernetes does for a ConfigMap. The package then chowns the
+        // links.
         for name in ["kong.conf", "kong.yml"] {
             let link = site.path("etc").join(name);
             let mode = if name == "kong.conf" { mode } else { 0o644 };

@@ -117,8 +117,8 @@ fn another_user_can_neither_read_nor_call_a_scratch_kong() {
         let handshake_file = site.path("scratch");
         write_with_mode(&handshake_file, "", 0o666);
 
-        // Keep the scratch Kong running: `kong start` writes its prefix and its Admin API's address to
-        // a file, and returns only when the test has emptied that file.
+        // Keep the scratch Kong running: `kong start` writes its prefix and its Admin API's address
+        // to a file, and returns only when the test has emptied that file.
         site.before_each_command(&format!(
             "if [ $1 = start ] && [ -z \"$HELD\" ]; then HELD=1 \"$0\" \"$@\" || exit; echo \"$5 $KONG_ADMIN_LISTEN\" >{0}; \
              while [ -s {0} ]; do sleep 0.1; done; exit; fi",

@@ -8,7 +8,8 @@ use kctl_tests::until;
 use kctl_tests::web::block_on;
 use serde_json::{Value, json};
 
-/// Starts nodes that have neither a database nor a declarative file, and an Admin API with TLS only.
+/// Starts nodes that have neither a database nor a declarative file, and an Admin API with TLS
+/// only.
 pub fn start_pods(count: usize, extra_settings: &[(&str, &str)]) -> Cluster {
     let cluster = Cluster::start_with(1, count, &["--no-restart"]);
     for pod in cluster.nodes() {

@@ -1,7 +1,7 @@
 //! Words the traffic summary of an install or upgrade.
 //!
-//! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the agent
-//! has counted since it loaded the release.
+//! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the
+//! agent has counted since it loaded the release.
 
 use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;

@@ -20,7 +20,8 @@ use super::{
     Certainty, Change, Finding, Harm, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before,
 };
 
-/// The share of 5xx must rise by this much, because traffic is never quite the same for two minutes.
+/// The share of 5xx must rise by this much, because traffic is never quite the same for two
+/// minutes.
 const SERVER_ERROR_MARGIN: f64 = 0.01;
 /// The same for the shares of 4xx and of successes.
 const CLIENT_ERROR_MARGIN: f64 = 0.05;
@@ -35,8 +36,8 @@ const PRESUMED_BASELINE: Share = Share { hits: 5, total: 20 };
 /// The slices of peers have other bounds, so their window begins earlier by its length divided by
 /// this. That is half a slice: a slice is up to a third of its age long.
 const PEER_WINDOW_SLACK_DIVISOR: u64 = 6;
-/// A rise on the peers explains a rise of this many times its size. The two are never equal, because
-/// bursts of requests weigh the moments of an outage differently on each node.
+/// A rise on the peers explains a rise of this many times its size. The two are never equal,
+/// because bursts of requests weigh the moments of an outage differently on each node.
 const PEER_RISE_FACTOR: f64 = 2.0;
 /// The same if the peers' rise is itself significant, so that a shared cause is likely.
 const SIGNIFICANT_PEER_RISE_FACTOR: f64 = 5.0;
@@ -188,8 +189,8 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
     Some(Rise { certainty, figures })
 }
 
-/// Measures the node's share before the change: that of its last minute, or that of its last seconds
-/// if it was clearly higher then.
+/// Measures the node's share before the change: that of its last minute, or that of its last
+/// seconds if it was clearly higher then.
 fn measure_own_baseline(node: History<'_>, at: Timestamp, class: ErrorClass) -> Share {
     let node = node.up_to(at);
     let mut baseline = class.share_in(measure_baseline(node, at));
@@ -199,8 +200,9 @@ fn measure_own_baseline(node: History<'_>, at: Timestamp, class: ErrorClass) -> 
         baseline = just_before;
     }
 
-    // Trouble may have begun within these last seconds, so try each slice as its onset. The baseline
-    // must have the trouble's full size, or the trouble would seem to grow with the change.
+    // Trouble may have begun within these last seconds, so try each slice as its onset. The
+    // baseline must have the trouble's full size, or the trouble would seem to grow with the
+    // change.
     let slice_starts = node.spans().map(|(span, _)| span.start);
     for onset in slice_starts.take_while(|start| at.since(*start) <= JUST_BEFORE_MS) {
         let before_onset = class.share_in(measure_just_before(node, onset));

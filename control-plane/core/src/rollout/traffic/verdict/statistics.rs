@@ -18,8 +18,8 @@
 //! | 8 in 100  | 11.4 | `Strong`     |
 //! | 16 in 100 | 23.6 | `Conclusive` |
 
-/// Real traffic drifts, and shares near one half drift most. So the margin over a share `p` grows by
-/// `p · (1 − p)` divided by this: by nothing at 0 %, and by about 6 percentage points at 50 %.
+/// Real traffic drifts, and shares near one half drift most. So the margin over a share `p` grows
+/// by `p · (1 − p)` divided by this: by nothing at 0 %, and by about 6 percentage points at 50 %.
 const DRIFT_DIVISOR: f64 = 4.0;
 
 /// How unlikely it must be that a difference is chance. A node is judged many times in one rollout,

@@ -5,8 +5,8 @@
 //! 1. **Baseline.** Measure the node's latency before the change.
 //! 2. **Significance.** A window of time is *slow* if its latency is several times the baseline's,
 //!    and a few long requests cannot account for that. Without a slow window, there is no finding.
-//! 3. **Duration.** Slowness is *lasting* if the last two windows are slow, after time for caches to
-//!    fill. Only lasting slowness can be clear.
+//! 3. **Duration.** Slowness is *lasting* if the last two windows are slow, after time for caches
+//!    to fill. Only lasting slowness can be clear.
 //! 4. **Peers.** If unchanged nodes slowed down too, the slowness is *explained*.
 //! 5. **Wording.** Put the figures into a sentence.
 //!
@@ -65,8 +65,8 @@ const LATEST_WINDOW_MS: u64 = 600;
 
 /// A peer explains the slowness if its latency rose by this part of the rise on the changed node.
 const SHARED_PART_OF_RISE: f64 = 0.2;
-/// With few requests, the estimates of two nodes differ widely. So a peer also explains the slowness
-/// if its latency rose by [`SLOWDOWN_FACTOR`] and by this much.
+/// With few requests, the estimates of two nodes differ widely. So a peer also explains the
+/// slowness if its latency rose by [`SLOWDOWN_FACTOR`] and by this much.
 const CLEAR_PEER_RISE_MS: f64 = 300.0;
 
 /// Takes the steps that the top of this file lists. Returns `None` if requests are not slower.
@@ -167,8 +167,8 @@ impl Baseline {
         is_much_slower || self.is_hanging(window)
     }
 
-    /// Whether Kong answers neither clients nor the agent. This needs a rule of its own: if requests
-    /// were slow before, a window is too short to show a multiple of their latency.
+    /// Whether Kong answers neither clients nor the agent. This needs a rule of its own: if
+    /// requests were slow before, a window is too short to show a multiple of their latency.
     fn is_hanging(&self, window: Counts) -> bool {
         window.requests + window.readings == 0 && self.has_longer_worker_wait(window)
     }
@@ -177,7 +177,8 @@ impl Baseline {
         worker_wait_ms(window) >= worker_wait_ms(self.counts) + MIN_ADDED_WAIT_MS
     }
 
-    /// Whether the service time has grown even without the requests that may be in flight by chance.
+    /// Whether the service time has grown even without the requests that may be in flight by
+    /// chance.
     fn has_longer_service_time(&self, window: Counts) -> bool {
         let ignored = self.ignored_connections();
         let by_chance = self.estimate_in_flight_by_chance(window);

@@ -1,10 +1,11 @@
-//! Keeps the per-node entries of steps small: equal entries are shared, and those of old operations are dropped.
+//! Keeps the per-node entries of steps small: equal entries are shared, and those of old operations
+//! are dropped.
 //!
-//! An operation on all nodes of a large group names them in every step. Most entries are equal, because one log entry
-//! dispatches many nodes and one settles them.
+//! An operation on all nodes of a large group names them in every step. Most entries are equal,
+//! because one log entry dispatches many nodes and one settles them.
 //!
-//! The newest 20 ended operations keep the entries of every node, older ones only those of failed and excused nodes.
-//! `apply` drops the rest, and so does loading a state.
+//! The newest 20 ended operations keep the entries of every node, older ones only those of failed
+//! and excused nodes. `apply` drops the rest, and so does loading a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +22,8 @@ struct CachedEdit<T> {
 }
 
 impl Step {
-    /// Changes the entries of `nodes`. Nodes that shared an entry and get the same change share the result. Nodes that
-    /// the step does not name are ignored.
+    /// Changes the entries of `nodes`. Nodes that shared an entry and get the same change share the
+    /// result. Nodes that the step does not name are ignored.
     pub fn edit<T: Clone + PartialEq>(
         &mut self,
         nodes: impl IntoIterator<Item = (NodeId, T)>,
@@ -50,7 +51,8 @@ impl Step {
         }
     }
 
-    /// Shares memory: node names with those in `names`, and equal entries of neighbouring nodes with each other.
+    /// Shares memory: node names with those in `names`, and equal entries of neighbouring nodes
+    /// with each other.
     pub fn share<V>(&mut self, names: &BTreeMap<NodeId, V>) {
         let mut last: Option<Arc<NodeStep>> = None;
         let shared = std::mem::take(&mut self.nodes)
@@ -71,8 +73,9 @@ impl Step {
 }
 
 impl Operation {
-    /// Drops the entries of nodes where nothing went wrong, and counts them in each step. The outcome of the operation
-    /// ([`Operation::is_partial`], [`Operation::missed_nodes`], its failures) stays the same.
+    /// Drops the entries of nodes where nothing went wrong, and counts them in each step. The
+    /// outcome of the operation ([`Operation::is_partial`], [`Operation::missed_nodes`], its
+    /// failures) stays the same.
     pub fn forget_details(&mut self) {
         let nodes_to_keep: BTreeSet<NodeId> = self
             .steps

@@ -13,8 +13,8 @@ use super::{Step, StepKind};
 /// The most interventions in one operation. More than that can only come from a script in a loop.
 pub const MAX_NOTES: usize = 1_000;
 
-/// A person's request to a running operation. For a retry or an abort, the leader computes the `steps` that
-/// replace those from index `from` on.
+/// A person's request to a running operation. For a retry or an abort, the leader computes the
+/// `steps` that replace those from index `from` on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intervention {
     /// Dispatches no more nodes. Nodes that already act may finish.
@@ -33,12 +33,14 @@ pub enum Intervention {
     Excuse {
         node: NodeId,
     },
-    /// Returns to the state before the operation. A removal that has taken nothing away yet just ends, without steps.
+    /// Returns to the state before the operation. A removal that has taken nothing away yet just
+    /// ends, without steps.
     Abort {
         from: usize,
         steps: Vec<Step>,
     },
-    /// An undo that finds the rollback under way. It only records the request, so that a retry goes back no further.
+    /// An undo that finds the rollback under way. It only records the request, so that a retry goes
+    /// back no further.
     Undo,
 }
 
@@ -80,8 +82,9 @@ pub struct Interventions {
     /// The step whose wave a person promoted, so that nothing waits for it any longer.
     pub promoted: Option<usize>,
     pub excused: BTreeMap<NodeId, Excuse>,
-    /// A person aborted the operation, or the leader a removal that did harm. Once everything is undone, it ends as `Aborted`, or as `Compensated` if it is a
-    /// removal that had taken something away.
+    /// A person aborted the operation, or the leader a removal that did harm. Once everything is
+    /// undone, it ends as `Aborted`, or as `Compensated` if it is a removal that had taken
+    /// something away.
     pub aborted: bool,
     /// All interventions, oldest first.
     pub notes: Vec<InterventionNote>,
@@ -101,7 +104,8 @@ pub enum PauseCause {
     },
     /// The policy asks for a person's approval after this wave.
     Wave(u32),
-    /// The policy asks for a person's approval after this step of a removal. Its barrier could be passed.
+    /// The policy asks for a person's approval after this step of a removal. Its barrier could be
+    /// passed.
     Step(StepKind),
     Failure(Failure),
 }

@@ -1,6 +1,7 @@
 //! The policy of an operation: how it proceeds from wave to wave, and what happens when nodes fail.
 //!
-//! The leader resolves percentages to numbers before it proposes the operation, and the numbers travel in it.
+//! The leader resolves percentages to numbers before it proposes the operation, and the numbers
+//! travel in it.
 
 use std::collections::BTreeSet;
 
@@ -50,8 +51,8 @@ pub struct Policy {
     pub urgent: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accept: BTreeSet<Accepted>,
-    /// For a removal from data planes whose control plane has no agent: a person confirmed that it has no configuration of the
-    /// plugin.
+    /// For a removal from data planes whose control plane has no agent: a person confirmed that it
+    /// has no configuration of the plugin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub configs_gone: bool,
     #[serde(default, skip_serializing_if = "Purpose::is_change")]
@@ -103,8 +104,9 @@ word_enum! {
 }
 
 word_enum! {
-    /// On which nodes the preflight starts a scratch Kong with the release. On the others it only loads the plugin list. If
-    /// that fails, a scratch Kong is started anyway, because loading alone can be wrong in both directions.
+    /// On which nodes the preflight starts a scratch Kong with the release. On the others it only
+    /// loads the plugin list. If that fails, a scratch Kong is started anyway, because loading
+    /// alone can be wrong in both directions.
     #[derive(Default, Serialize, Deserialize)]
     pub enum Preflight {
         /// On the nodes of the first wave.
@@ -146,7 +148,8 @@ impl Operation {
         self.nodes().iter().all(|node| unserved.contains(node))
     }
 
-    /// The nodes whose latest verdict is a failure or an excuse. The steps of a rollback do not count.
+    /// The nodes whose latest verdict is a failure or an excuse. The steps of a rollback do not
+    /// count.
     pub fn missed_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         let forward_steps = self.steps.iter().filter(|step| {
@@ -169,14 +172,15 @@ impl Operation {
         nodes
     }
 
-    /// Whether the operation succeeded, but not on every node, or without configurations that Kong refused.
+    /// Whether the operation succeeded, but not on every node, or without configurations that Kong
+    /// refused.
     pub fn is_partial(&self) -> bool {
         self.phase == Phase::Succeeded
             && !(self.missed_nodes().is_empty() && self.refused.is_empty())
     }
 
-    /// Until when the wave of step `index` has to stay healthy before the next step. `None` if no step follows, if the
-    /// policy has no bake time, or if a person promoted the wave.
+    /// Until when the wave of step `index` has to stay healthy before the next step. `None` if no
+    /// step follows, if the policy has no bake time, or if a person promoted the wave.
     pub fn baking_until(&self, index: usize) -> Option<Timestamp> {
         let step = self
             .steps
@@ -189,7 +193,8 @@ impl Operation {
         Some(step.last_verdict_at()?.plus_ms(self.policy.bake_ms))
     }
 
-    /// Why the barrier of step `index` needs a person's approval; `None` if it needs none or has it.
+    /// Why the barrier of step `index` needs a person's approval; `None` if it needs none or has
+    /// it.
     pub fn required_approval(&self, index: usize) -> Option<PauseCause> {
         let step = self.steps.get(index)?;
         if self.interventions.promoted == Some(index) {
@@ -203,8 +208,8 @@ impl Operation {
         needs_approval.then_some(PauseCause::Wave(step.wave))
     }
 
-    /// Whether the removal has to stop after step `index`. A person is asked only once, even if a re-created
-    /// entity makes the removal start over.
+    /// Whether the removal has to stop after step `index`. A person is asked only once, even if a
+    /// re-created entity makes the removal start over.
     fn has_to_stop_after(&self, index: usize) -> bool {
         self.is_stop_point(index)
             && !(0..index).any(|earlier| {
@@ -222,7 +227,8 @@ impl Operation {
         self.policy.stop_after == Some(kind) && is_last_wave
     }
 
-    /// The latest time at which a node got a verdict, a step began or ended, or a person intervened.
+    /// The latest time at which a node got a verdict, a step began or ended, or a person
+    /// intervened.
     pub fn last_progress_at(&self) -> Timestamp {
         let verdict_times = self
             .steps

@@ -22,9 +22,11 @@ use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::rights::Rights;
 use crate::servers::Server;
 
-/// The time between two checks while the master loads the plugins. nginx keeps the old workers serving for 100 ms after it has forked new ones.
+/// The time between two checks while the master loads the plugins. nginx keeps the old workers
+/// serving for 100 ms after it has forked new ones.
 const POLL_WHILE_LOADING: Duration = Duration::from_millis(40);
-/// If all workers are new and the Admin API still fails after this time, it is broken and not just starting.
+/// If all workers are new and the Admin API still fails after this time, it is broken and not just
+/// starting.
 const BROKEN_AFTER: Duration = Duration::from_secs(1);
 /// How often to check whether workers that are still starting wait for the database.
 const SLOW_START: Duration = Duration::from_secs(1);
@@ -136,11 +138,13 @@ impl HungWorkerWatch {
 }
 
 impl Kong {
-    /// Proves that Kong took the HUP that was sent after `baseline`, and that it now runs what is wanted.
+    /// Proves that Kong took the HUP that was sent after `baseline`, and that it now runs what is
+    /// wanted.
     ///
     /// # Errors
-    /// `RELOAD_NOT_TAKEN` and the codes of a list that does not load, `WORKER_GENERATION_INCOMPLETE`,
-    /// `INIT_WORKER_FAILED`, `ADMIN_API_BROKEN`, `IN_USE_NOT_ENABLED`, `NOT_READY`, `KONG_DOWN`, `FILES_…`.
+    /// `RELOAD_NOT_TAKEN` and the codes of a list that does not load,
+    /// `WORKER_GENERATION_INCOMPLETE`, `INIT_WORKER_FAILED`, `ADMIN_API_BROKEN`,
+    /// `IN_USE_NOT_ENABLED`, `NOT_READY`, `KONG_DOWN`, `FILES_…`.
     pub(crate) async fn prove_reload(
         &self,
         wanted: &WantedPlugins,

@@ -1,8 +1,8 @@
 //! Proves that Kong already runs the wanted plugins, whoever has started or reloaded it.
 //!
 //! It follows the configuration on its way into Kong, so that the error names the first place that
-//! differs: kong.conf, the prepared configuration, the workers. Workers that an earlier proof covers
-//! need fewer checks.
+//! differs: kong.conf, the prepared configuration, the workers. Workers that an earlier proof
+//! covers need fewer checks.
 
 use std::time::Duration;
 
@@ -83,8 +83,8 @@ impl Kong {
         self.state_file.record_proof(&tree, wanted)
     }
 
-    /// Checks that the workers have loaded the release that is on disk now. Another one may have been in the same place
-    /// when they started.
+    /// Checks that the workers have loaded the release that is on disk now. Another one may have
+    /// been in the same place when they started.
     fn check_files_unchanged_since_load(
         &self,
         wanted: &WantedPlugins,

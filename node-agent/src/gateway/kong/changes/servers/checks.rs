@@ -20,12 +20,13 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree, plugin_servers};
 use crate::servers::{self, Server};
 
-/// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin for good.
+/// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin
+/// for good.
 const WORKER_CONNECT_WINDOW: Duration = Duration::from_secs(15);
 
 impl Kong {
-    /// Checks that each server of `wanted` that does not run yet would start, and that Kong would use it with the kong.conf
-    /// `edited`. Leaves none of them running.
+    /// Checks that each server of `wanted` that does not run yet would start, and that Kong would
+    /// use it with the kong.conf `edited`. Leaves none of them running.
     pub(crate) async fn test_servers(
         &self,
         wanted: &WantedPlugins,
@@ -47,8 +48,8 @@ impl Kong {
         Ok(())
     }
 
-    /// Checks that no server of the user has the same plugin, because Kong would use only one of them.
-    /// `edited` is the kong.conf that Kong is about to load.
+    /// Checks that no server of the user has the same plugin, because Kong would use only one of
+    /// them. `edited` is the kong.conf that Kong is about to load.
     async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
         let dialect = self.dialect();
         let plugin = server.plugin.as_str();
@@ -130,7 +131,8 @@ impl Kong {
         server.prove()
     }
 
-    /// Checks that the workers of `tree` can use the server whenever it listens. Cheap enough for every observation.
+    /// Checks that the workers of `tree` can use the server whenever it listens. Cheap enough for
+    /// every observation.
     pub(crate) fn check_usable(
         &self,
         server: &Server,

@@ -1,4 +1,5 @@
-//! Keeps servers in Kong's control groups, so that they do not end with the agent's unit or with the caller of `--local`.
+//! Keeps servers in Kong's control groups, so that they do not end with the agent's unit or with
+//! the caller of `--local`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use crate::servers::Server;
 
 #[derive(Debug, Default)]
 pub(crate) struct ServerGroups {
-    /// The last move of each server, by its home. A move searches all processes, so it is not repeated.
+    /// The last move of each server, by its home. A move searches all processes, so it is not
+    /// repeated.
     moves: BTreeMap<PathBuf, Move>,
     /// The servers that Kong's master was to start in the last reload.
     left_to_master: Vec<Server>,
@@ -60,9 +62,9 @@ impl Kong {
 
     /// Gets servers that no worker uses yet into the groups of `master`, right before a reload.
     ///
-    /// Only root may move a process to another unit. Other users stop the server, and the master starts
-    /// it again when it runs the query command. If the master failed to do so in the last reload, this
-    /// reload is the rollback, and leaves the servers where they are.
+    /// Only root may move a process to another unit. Other users stop the server, and the master
+    /// starts it again when it runs the query command. If the master failed to do so in the last
+    /// reload, this reload is the rollback, and leaves the servers where they are.
     pub(super) async fn move_servers_before_reload(
         &self,
         unused: Vec<Server>,

@@ -27,7 +27,8 @@ impl Kong {
             .filter(|value| !value.is_empty())
     }
 
-    /// The user of the workers. A running server keeps its own while they can reach it, because a restart harms requests.
+    /// The user of the workers. A running server keeps its own while they can reach it, because a
+    /// restart harms requests.
     pub(super) fn server_user(&self, server: &Server, tree: Option<&ProcessTree>) -> User {
         match (tree.and_then(workers_user), server.user()) {
             (Some(workers), Some(own)) if workers.can_reach(&own) && server.is_running() => own,
@@ -51,7 +52,8 @@ impl Kong {
         }
     }
 
-    /// The variables of Kong's master. Where they cannot be read, the server keeps its previous variables.
+    /// The variables of Kong's master. Where they cannot be read, the server keeps its previous
+    /// variables.
     fn visible_variables(&self, server: &Server) -> Variables {
         let identity = self.identity();
         let mut variables = if identity.source == Source::Master {

@@ -1,4 +1,5 @@
-//! Keeps each plugin server running while a worker may use it, and removes it after the last one (I23).
+//! Keeps each plugin server running while a worker may use it, and removes it after the last one
+//! (I23).
 //!
 //! The agent calls this before every observation. For each server's directory (its *home*), it
 //! updates the record of the workers that may use the server (its *clients*). A server without
@@ -19,7 +20,8 @@ use crate::servers::{self, Clients, Server};
 impl Kong {
     pub(crate) async fn keep_or_remove_servers(&self) {
         self.stop_former_servers().await;
-        // The doctor may be adding a server. It holds its lock until kong.conf names that one, so read in this order.
+        // The doctor may be adding a server. It holds its lock until kong.conf names that one, so
+        // read in this order.
         let homes = Server::homes(&self.config.lua_dir);
         let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
         if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
@@ -31,7 +33,8 @@ impl Kong {
         let serving = tree.as_ref().and_then(|tree| self.serving_servers(tree));
 
         for home in homes {
-            // While Kong is down, no server is started: Kong's query does that in the right control group.
+            // While Kong is down, no server is started: Kong's query does that in the right control
+            // group.
             if let (Some(server), Some(tree)) = (Server::load(&home), &tree)
                 && update_clients(&server, tree, serving.as_deref()).may_any_run(tree)
             {
@@ -75,7 +78,8 @@ impl Kong {
             && state.proof_of(tree).is_some()
     }
 
-    /// The servers of the workers that take new connections; `None` if they are unknown, as during a reload.
+    /// The servers of the workers that take new connections; `None` if they are unknown, as during
+    /// a reload.
     fn serving_servers(&self, tree: &ProcessTree) -> Option<Vec<Server>> {
         if !tree.is_settled() {
             return None;
@@ -88,7 +92,8 @@ impl Kong {
         Some(own_servers(&prepared))
     }
 
-    /// Starts the server's keeper if it is missing. If the server stays down, the next observation reports that.
+    /// Starts the server's keeper if it is missing. If the server stays down, the next observation
+    /// reports that.
     async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
         let renewed = server.clone();
         let _panicked = spawn_blocking(move || renewed.renew_keeper()).await;
@@ -124,7 +129,8 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
     } else if !is_retired && !is_serving && recorded.may_any_run(tree) {
         recorded.retire(tree)
     } else {
-        // This includes a server without workers yet: the doctor may be about to reload Kong with it.
+        // This includes a server without workers yet: the doctor may be about to reload Kong with
+        // it.
         return recorded;
     };
     if let Err(failure) = server.record_clients(&clients) {

@@ -1,7 +1,8 @@
 //! Gives the workers of a reload servers that no older worker uses (I23).
 //!
-//! go-pdk stores each configuration under a number from Kong, and Kong counts anew after a reload. In a shared server, an old worker
-//! would overwrite one route's configuration with that of another.
+//! go-pdk stores each configuration under a number from Kong, and Kong counts anew after a reload.
+//! In a shared server, an old worker would overwrite one route's configuration with that of
+//! another.
 //!
 //! So right before each reload, the agent starts a successor of every server that is in use, and
 //! writes its socket into kong.conf and the prepared files.
@@ -29,8 +30,9 @@ use crate::servers::{self, Clients, Server};
 const ROLLBACK_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Kong {
-    /// Replaces each prepared server that a worker may use, also in kong.conf. Returns the servers for the next workers.
-    /// If a new server does not start, a rollback goes on with the current one, and any other change fails.
+    /// Replaces each prepared server that a worker may use, also in kong.conf. Returns the servers
+    /// for the next workers. If a new server does not start, a rollback goes on with the current
+    /// one, and any other change fails.
     ///
     /// # Errors
     /// Those of [`Server::set_up`] and [`Server::start`], and of editing and preparing kong.conf.
@@ -103,7 +105,8 @@ impl Kong {
         Err(Failure::new(Code::NOT_ARMED, message))
     }
 
-    /// Checks that the doctor may add servers. The owner of their directory could not remove those of another user.
+    /// Checks that the doctor may add servers. The owner of their directory could not remove those
+    /// of another user.
     pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
         let mut owners = Server::homes(&self.config.lua_dir)
             .into_iter()
@@ -170,7 +173,8 @@ fn renew(
     Ok(current)
 }
 
-/// The warning about a server that a rollback has shared. A wrong configuration may stay after the old workers have ended.
+/// The warning about a server that a rollback has shared. A wrong configuration may stay after the
+/// old workers have ended.
 pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Option<Failure> {
     let Clients::Shared {
         master,

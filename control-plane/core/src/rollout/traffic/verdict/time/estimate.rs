@@ -7,11 +7,12 @@
 //! service time = requests in flight / rate of requests      (Little's law)
 //! ```
 //!
-//! For example, 4 requests in flight at 200 requests a second take 20 ms each. The wait for a worker
-//! is the time that a reading took, because the agent's request waits as long as a client's.
+//! For example, 4 requests in flight at 200 requests a second take 20 ms each. The wait for a
+//! worker is the time that a reading took, because the agent's request waits as long as a client's.
 //!
 //! Websockets and long polls are in flight too, and would make all requests seem slow. These
-//! *long-lived connections* show as a level below which the readings never fall, and are subtracted.
+//! *long-lived connections* show as a level below which the readings never fall, and are
+//! subtracted.
 
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
@@ -19,7 +20,8 @@ use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 /// The lowest of a few readings lies about this many standard deviations below their mean.
 const LOWEST_READING_DEVIATIONS: f64 = 2.0;
 
-/// Estimates the latency from `from` on, for display. Returns `None` if the agent cannot measure it.
+/// Estimates the latency from `from` on, for display. Returns `None` if the agent cannot measure
+/// it.
 pub fn estimate_latency_ms(node: History<'_>, from: Timestamp) -> Option<f64> {
     let counts = node.since(from);
     if !is_measured(counts) {

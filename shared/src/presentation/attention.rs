@@ -15,7 +15,6 @@ use crate::proto::v1::{AttentionView, FoundPluginView, NodeView, StatusView};
 use crate::word_enum;
 
 pub use find::{find_member_problems, find_problems};
-pub use remedy::group_flag;
 
 /// Stands between the message of a node's condition and the command that undoes its likely cause.
 /// Clients before 0.4.0 split the message here.

@@ -14,6 +14,7 @@ use super::node_lookup::current_report;
 use super::{PlanningRound, WaitingOn, barrier};
 use crate::desired::node_spec;
 use crate::state::command::Command;
+use crate::state::intervene::suggest_excuse;
 use crate::state::maintenance::NodeChange;
 use crate::state::model::{ClusterState, Node};
 use crate::state::operation::StepKind;
@@ -70,9 +71,10 @@ pub(crate) fn check_node_hold(
     operation: &OperationId,
 ) -> Option<WaitingOn> {
     let hold = record?.hold.as_ref()?;
+    let excuse = suggest_excuse(operation, node.as_str());
     let message = format!(
-        "node {node} is held{}; to continue: kctl node unhold {node}; to go on without it: kctl operation excuse {operation} --node {node} -m \
-         REASON",
+        "node {node} is held{}; to continue: kctl node unhold {node}; \
+         to go on without it: {excuse}",
         format_reason(&hold.reason)
     );
     Some(WaitingOn {

@@ -20,6 +20,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::plural;
+use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 
 pub(super) use change::{change, is_already_applied};
@@ -101,7 +102,7 @@ impl TokenRecord {
 
     /// How many nodes the token may admit to the group, if it is for that group at all.
     fn use_limit_for(&self, wanted: &GroupName) -> Result<u32, Fault> {
-        let hint = format!("kctl node token create --group {wanted}");
+        let hint = suggest_node_token(wanted);
         match &self.purpose {
             TokenPurpose::Nodes { group, uses } if group == wanted => Ok(*uses),
             TokenPurpose::Nodes { group, .. } => {
@@ -134,7 +135,7 @@ impl TokenRecord {
                         known.group
                     );
                     return Err(Rejection::new(Code::WRONG_GROUPING, message)
-                        .hint(format!("kctl node token create --group {}", known.group)));
+                        .hint(suggest_node_token(&known.group)));
                 }
                 *uses
             }
@@ -154,6 +155,12 @@ impl TokenRecord {
         }
         Err(used_up(uses))
     }
+}
+
+fn suggest_node_token(group: &GroupName) -> SuggestedCommand {
+    SuggestedCommand::new("node token")
+        .arg("create")
+        .explicit_group(group)
 }
 
 fn used_up(uses: u32) -> Fault {

@@ -6,12 +6,12 @@
 //! The operations of one command start in one log entry, `StartBatch`. They are each other's
 //! *siblings*.
 
-use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::command::{Event, LogStamp, Rejection};
 use super::lifecycle;
@@ -211,13 +211,12 @@ pub(super) fn check_may_roll_back(
         "operation {} ({}) can no longer roll back, and operation {} belongs to the same batch",
         other.id, other.plugin, operation.id
     );
-    Err(
-        Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(format!(
-            "let them end, then kctl plugin undo {} --all-nodes{}",
-            operation.plugin,
-            group_flag(operation.group.as_str())
-        )),
-    )
+    let undo = SuggestedCommand::new("plugin undo")
+        .arg(&operation.plugin)
+        .all_nodes()
+        .group(&operation.group);
+    let hint = format!("let them end, then {undo}");
+    Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint))
 }
 
 /// The rejection of a request id whose first use began other operations.

@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::command::{Event, Rejection};
 use super::model::ClusterState;
@@ -25,8 +26,10 @@ pub fn ensure_not_pinned(
             let message = format!(
                 "{plugin} is pinned to {pinned} in group {group}, so it cannot change to {version:?}"
             );
-            Err(Rejection::new(Code::PLUGIN_PINNED, message)
-                .hint(format!("kctl plugin unpin {plugin} --group {group}")))
+            let unpin = SuggestedCommand::new("plugin unpin")
+                .arg(plugin)
+                .explicit_group(group);
+            Err(Rejection::new(Code::PLUGIN_PINNED, message).hint(unpin))
         }
         _ => Ok(()),
     }

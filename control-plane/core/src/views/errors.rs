@@ -3,12 +3,13 @@
 //! An error is *ongoing* until it stops, or a later change ends it. For an ongoing error, and for
 //! harm, the view suggests a command that undoes kctl's last change before it.
 
-use kctl_shared::attention::{UNDO_SEPARATOR, group_flag};
+use kctl_shared::attention::UNDO_SEPARATOR;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{NodeStatus, StepWord};
+use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
@@ -132,16 +133,15 @@ impl ViewSources<'_> {
                 .then(|| format!("kctl operation abort {}", operation.id));
         }
 
-        let flag = group_flag(name.as_str());
         let mut changes = Vec::new();
         for (plugin, history) in &group.history {
             if let Some(last) = history.last() {
-                let command = format_plugin_undo(plugin.as_str(), history, &flag);
+                let command = format_plugin_undo(plugin.as_str(), history, name);
                 changes.push(PastChange::new(last.at, last.undo_to, command));
             }
         }
         if let Some(revision) = group.configs.newest() {
-            let command = Some(format!("kctl config undo{flag}"));
+            let command = Some(SuggestedCommand::new("config undo").group(name).to_string());
             changes.push(PastChange::new(revision.at, revision.undo_to, command));
         }
         if let Some(at) = later::find_last_revert(self.state, name, 0) {
@@ -225,7 +225,6 @@ impl ViewSources<'_> {
             ));
         }
 
-        let flag = group_flag(name.as_str());
         let history = managed_plugin
             .and_then(|plugin| group.history.get(plugin))
             .map_or(&[][..], Vec::as_slice);
@@ -244,35 +243,41 @@ impl ViewSources<'_> {
                     .is_none_or(|install| install.at < revision.at)
         });
         if let Some(revision) = suspect_revision {
-            return Some(match revision.number {
+            let command = match revision.number {
                 // Undoing an undo would restore what was taken back.
-                _ if revision.undo_to.is_some() => format!("kctl config history{flag}"),
-                _ if Some(revision) == group.configs.newest() => format!("kctl config undo{flag}"),
-                1 => format!("kctl config history{flag}"),
-                number => format!("kctl config undo --to {}{flag}", number - 1),
-            });
+                _ if revision.undo_to.is_some() => SuggestedCommand::new("config history"),
+                _ if Some(revision) == group.configs.newest() => {
+                    SuggestedCommand::new("config undo")
+                }
+                1 => SuggestedCommand::new("config history"),
+                number => SuggestedCommand::new("config undo")
+                    .arg("--to")
+                    .arg(number - 1),
+            };
+            return Some(command.group(name).to_string());
         }
 
-        format_plugin_undo(&error.plugin, history, &flag)
+        format_plugin_undo(&error.plugin, history, name)
     }
 }
 
-/// The command that takes back the last change of a plugin. `flag` names its group.
-fn format_plugin_undo(plugin: &str, history: &[Revision], flag: &str) -> Option<String> {
+/// The command that takes back the last change of a plugin.
+fn format_plugin_undo(plugin: &str, history: &[Revision], group: &GroupName) -> Option<String> {
     let (last, earlier) = history.split_last()?;
     // A first install has no release to return to.
     let can_undo = last.is_removal() || earlier.last().is_some_and(|former| !former.is_removal());
-    let target = match &last.target {
-        Target::AllNodes => " --all-nodes".into(),
-        Target::Nodes(nodes) => nodes
-            .iter()
-            .map(|node| format!(" --node {node}"))
-            .collect::<String>(),
+    let subcommand = if can_undo {
+        "plugin undo"
+    } else {
+        "plugin remove"
     };
-    Some(format!(
-        "kctl plugin {} {plugin}{target}{flag}",
-        if can_undo { "undo" } else { "remove" }
-    ))
+
+    let command = SuggestedCommand::new(subcommand).arg(plugin);
+    let command = match &last.target {
+        Target::AllNodes => command.all_nodes(),
+        Target::Nodes(nodes) => nodes.iter().fold(command, SuggestedCommand::node),
+    };
+    Some(command.group(group).to_string())
 }
 
 /// Shows an ongoing error as a condition of the node and as the state of its plugin.

@@ -12,6 +12,7 @@ use kctl_shared::spec::{KongRole, KongState, Runtime};
 use super::ViewSources;
 use crate::rollout::clones;
 use crate::rollout::fleet::Liveness;
+use crate::state::intervene::suggest_excuse;
 use crate::state::operation::{Operation, OperationKind};
 
 impl ViewSources<'_> {
@@ -65,9 +66,10 @@ impl ViewSources<'_> {
                 operation.policy.node_deadline_ms / 1000
             ),
         };
+        let excuse = suggest_excuse(id, first);
         Some(format!(
-            "{}: the agent does not report (NODE_LOST). The {} waits {how_long}. To go on without the node once it has \
-             started: kctl operation excuse {id} --node {first} -m REASON",
+            "{}: the agent does not report (NODE_LOST). The {} waits {how_long}. \
+             To go on without the node once it has started: {excuse}",
             join_names(&silent_nodes),
             operation.kind.as_str()
         ))

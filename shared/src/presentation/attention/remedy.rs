@@ -47,30 +47,16 @@ pub fn for_silent_agent(node: &NodeView, code: &Code) -> &'static str {
 /// The fix for a container of `group` whose Kong did not start for `reason`.
 pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> String {
     let plugin = &start.plugin;
-    let kong = if start.kong_version.is_empty() {
-        "VERSION"
-    } else {
-        &start.kong_version
-    };
     // Only a plugin that kctl manages has a version here.
     let is_managed = !start.version.is_empty();
     if is_managed {
         format!(
-            "go back to the former image, or upgrade or remove {plugin}. To see what this Kong needs: {}",
-            SuggestedCommand::new("plugin lint")
-                .arg("--installed")
-                .arg("--kong")
-                .arg(kong)
-                .group(group)
+            "go back to the former image, or upgrade or remove {plugin}. \
+             To see what this Kong needs: {}",
+            lint_command(&start.kong_version, group)
         )
     } else if *reason == Code::IN_USE_NOT_ENABLED {
-        format!(
-            "{}, or delete its configurations in Kong",
-            SuggestedCommand::new("plugin install")
-                .arg(format!("DIRECTORY-OF-{plugin}"))
-                .all_nodes()
-                .group(group)
-        )
+        advise_install_or_delete(plugin, group)
     } else {
         format!(
             "{plugin} is not from kctl: go back to the former image, or correct the image or KONG_PLUGINS"
@@ -99,14 +85,27 @@ pub fn for_wait(reason: &Code, operation: &str) -> Remedy {
     }
 }
 
-/// The flag that a command needs for this group; empty for the default group, which requests may
-/// leave out.
-pub fn group_flag(group: &str) -> String {
-    if matches!(group, "" | "default") {
-        String::new()
+/// The command that checks the group's plugins against `kong_version`, which is empty if unknown.
+fn lint_command(kong_version: &str, group: &str) -> SuggestedCommand {
+    let version = if kong_version.is_empty() {
+        "VERSION"
     } else {
-        format!(" --group {group}")
-    }
+        kong_version
+    };
+    SuggestedCommand::new("plugin lint")
+        .arg("--installed")
+        .arg("--kong")
+        .arg(version)
+        .group(group)
+}
+
+/// The fix for a plugin that has configurations in Kong, but that kctl has not installed.
+fn advise_install_or_delete(plugin: &str, group: &str) -> String {
+    let install = SuggestedCommand::new("plugin install")
+        .arg(format!("DIRECTORY-OF-{plugin}"))
+        .all_nodes()
+        .group(group);
+    format!("{install}, or delete its configurations in Kong")
 }
 
 /// The fix for a condition of `node`. `plugins`: those of the whole cluster.
@@ -117,18 +116,17 @@ pub fn for_condition(
     facts: &ProblemFacts,
 ) -> Remedy {
     match code {
-        Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => for_plugin_in_use(plugins, node, &facts.plugins),
-        Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
-        Code::KONG_DOWN => {
-            "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF"
-                .into()
+        Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => {
+            for_plugin_in_use(plugins, node, &facts.plugins)
         }
-        Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => format!(
-            "do not restart or reload Kong yet; check the plugins: kctl plugin lint --installed --kong {}{}",
-            if facts.kong_on_disk.is_empty() { "VERSION" } else { &facts.kong_on_disk },
-            group_flag(&node.group)
-        )
-        .into(),
+        Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
+        Code::KONG_DOWN => "on the node: systemctl start kong; \
+             if it does not start: kctl doctor --local --conf KONG.CONF"
+            .into(),
+        Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => {
+            let lint = lint_command(&facts.kong_on_disk, &node.group);
+            format!("do not restart or reload Kong yet; check the plugins: {lint}").into()
+        }
         Code::REPAIR_STOPPED => Remedy {
             text: "fix the cause, then: kctl node reconcile".into(),
             names_nodes: true,
@@ -182,21 +180,25 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
 /// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins
 /// in use there.
 fn for_plugin_in_use(plugins: &[PluginView], node: &NodeView, in_use: &[String]) -> Remedy {
-    let managed_plugins: Vec<&str> = plugins
+    // A plugin that kctl runs on other nodes of the group only has to be enabled here too.
+    let enable_commands: Vec<String> = plugins
         .iter()
-        .filter(|p| p.group == node.group && in_use.contains(&p.name) && p.nodes_enabled > 0)
-        .map(|p| p.name.as_str())
+        .filter(|plugin| plugin.group == node.group && plugin.nodes_enabled > 0)
+        .filter(|plugin| in_use.contains(&plugin.name))
+        .map(|plugin| {
+            SuggestedCommand::new("plugin enable")
+                .arg(&plugin.name)
+                .all_nodes()
+                .group(&node.group)
+                .to_string()
+        })
         .collect();
-    let group = group_flag(&node.group);
-    match (managed_plugins.as_slice(), in_use.first()) {
-        ([], Some(name)) => format!(
-            "kctl plugin install DIRECTORY-OF-{name} --all-nodes{group}, or delete its configurations in Kong"
-        )
-        .into(),
-        ([], _) => RUN_DOCTOR.into(),
-        (names, _) => {
-            let commands = names.iter().map(|name| format!("kctl plugin enable {name} --all-nodes{group}"));
-            commands.collect::<Vec<_>>().join(" && ").into()
-        }
+    if !enable_commands.is_empty() {
+        return enable_commands.join(" && ").into();
+    }
+
+    match in_use.first() {
+        Some(plugin) => advise_install_or_delete(plugin, &node.group).into(),
+        None => RUN_DOCTOR.into(),
     }
 }

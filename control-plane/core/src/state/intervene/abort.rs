@@ -9,11 +9,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::ensure_not_rolling_back;
 use crate::state::command::{Event, LogStamp, Rejection};
@@ -128,9 +128,11 @@ fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
     if !is_removal && operation.has_begun_to_attach() {
         let message =
             format!("operation {id} has already begun to re-create configurations of {plugin}");
-        let flag = group_flag(operation.group.as_str());
-        let hint =
-            format!("wait until it ends, then kctl plugin remove {plugin} --all-nodes{flag}");
+        let remove = SuggestedCommand::new("plugin remove")
+            .arg(plugin)
+            .all_nodes()
+            .group(&operation.group);
+        let hint = format!("wait until it ends, then {remove}");
         return Err(Rejection::new(Code::ATTACHING, message).hint(hint));
     }
     Ok(())

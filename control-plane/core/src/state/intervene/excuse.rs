@@ -7,6 +7,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::rejection_with_status_hint;
 use crate::state::command::{LogStamp, Rejection};
@@ -14,6 +15,15 @@ use crate::state::entities;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Excuse, Operation, Verdict};
 use crate::state::progress::operation_mut;
+
+/// The command line with which a person lets the operation go on without `node`.
+pub(crate) fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {
+    SuggestedCommand::new("operation excuse")
+        .arg(operation)
+        .node(node)
+        .arg("-m")
+        .arg("REASON")
+}
 
 pub(super) fn excuse(
     state: &mut ClusterState,

@@ -8,7 +8,9 @@
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 
-use super::{ensure_not_rolling_back, mark_paused, rejection_with_status_hint, unpause};
+use super::{
+    ensure_not_rolling_back, mark_paused, rejection_with_status_hint, suggest_excuse, unpause,
+};
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, PauseCause, Phase, StepKind};
@@ -52,8 +54,9 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
             "operation {id} cannot continue because {node} failed: {}",
             failure.message
         );
+        let excuse = suggest_excuse(id, node.as_str());
         return Err(Rejection::new(Code::FAILED_NODES, message).hint(format!(
-            "kctl operation retry {id} --failed-only, kctl operation excuse {id} --node {node} -m REASON, or kctl operation abort {id}"
+            "kctl operation retry {id} --failed-only, {excuse}, or kctl operation abort {id}"
         )));
     }
 

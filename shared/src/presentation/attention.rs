@@ -1,9 +1,9 @@
 //! Lists the problems of a cluster, worst first. `kctl status`, `kctl doctor` and the dashboard all
 //! show this list.
 //!
-//! [`found`] collects one item for each problem of each node. [`list`] then hides consequences of
-//! other problems, and merges the nodes that share a problem into one entry. The plugins that kctl
-//! does not manage are listed separately, as [`UnmanagedPlugin`]s.
+//! [`find_problems`] collects one item for each problem of each node. [`list`] then hides
+//! consequences of other problems, and merges the nodes that share a problem into one entry. The
+//! plugins that kctl does not manage are listed separately, as [`UnmanagedPlugin`]s.
 
 mod find;
 mod remedy;
@@ -99,7 +99,7 @@ const CONSEQUENCES: &[(Code, Code)] = &[
     (Code::NOT_READY, Code::IN_USE_NOT_ENABLED),
 ];
 
-/// Everything that [`found`] finds, with nodes that have the same problem grouped.
+/// Lists the problems, worst first. Nodes that have the same problem share one entry.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let items = find_problems(view);
     let codes_by_node = items
@@ -107,6 +107,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
         .map(|item| (item.node.as_deref(), &item.code))
         .collect();
 
+    // Each group has the first item with its problem, and the names of all nodes with it.
     let mut groups: Vec<(&AttentionItem, Vec<&str>)> = Vec::new();
     let mut index_by_problem = BTreeMap::new();
     for item in &items {
@@ -156,9 +157,9 @@ pub fn join_names<T: AsRef<str>>(nodes: &[T]) -> String {
 
 /// Whether the node's Kong would come up again after a restart, as far as its agent knows.
 pub fn would_restart(node: &NodeView) -> bool {
-    node.conditions
-        .iter()
-        .all(|c| c.code != Code::IN_USE_NOT_ENABLED && c.code != Code::RESTART_WOULD_FAIL)
+    node.conditions.iter().all(|condition| {
+        condition.code != Code::IN_USE_NOT_ENABLED && condition.code != Code::RESTART_WOULD_FAIL
+    })
 }
 
 /// A plugin that was installed on nodes without kctl.
@@ -188,6 +189,7 @@ impl UnmanagedPlugin<'_> {
 
 /// Lua plugins on the nodes that kctl does not manage, by name.
 pub fn unmanaged_lua_plugins(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
+    // Only a plugin that kctl has placed has a method.
     collect_unmanaged(view, |found| found.method.is_empty() && !found.external)
 }
 

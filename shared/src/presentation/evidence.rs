@@ -6,7 +6,7 @@ use crate::codes::Code;
 use crate::operation::{NodeResult, OperationKind, Phase, StepKind};
 use crate::proto::v1::{OperationView, TrafficView};
 
-/// The titles of [`Side::figures`].
+/// The titles of [`TrafficRow::figures`].
 pub const COLUMNS: [&str; 7] = [
     "Nodes", "Requests", "4xx", "5xx", "Time", "Errors", "Crashes",
 ];
@@ -24,9 +24,13 @@ pub struct TrafficRow<'a> {
 
 /// The former release, then the new one. Empty until a node runs the new one.
 pub fn traffic_rows(operation: &OperationView) -> Vec<TrafficRow<'_>> {
-    let (Some(old), Some(new)) = (&operation.old_traffic, &operation.new_traffic) else {
+    let Some(old) = &operation.old_traffic else {
         return Vec::new();
     };
+    let Some(new) = &operation.new_traffic else {
+        return Vec::new();
+    };
+
     let old_title = match operation.previous_version.as_str() {
         "" => "without it".to_owned(),
         version => format!("old {version}"),
@@ -38,20 +42,24 @@ pub fn traffic_rows(operation: &OperationView) -> Vec<TrafficRow<'_>> {
 }
 
 fn build_row(title: String, traffic: &TrafficView) -> TrafficRow<'_> {
+    // Once no node has the old release, its row shows the changed nodes before the change.
+    let nodes = if traffic.nodes == 0 {
+        "before".to_owned()
+    } else {
+        traffic.nodes.to_string()
+    };
+    let latency = if traffic.requests == 0 {
+        "-".to_owned()
+    } else {
+        traffic.time_ms.map_or(UNKNOWN.to_owned(), format_latency)
+    };
+
     let figures = [
-        if traffic.nodes == 0 {
-            "before".to_owned()
-        } else {
-            traffic.nodes.to_string()
-        },
+        nodes,
         traffic.requests.to_string(),
         format_share(traffic.client_errors, traffic),
         format_share(traffic.server_errors, traffic),
-        if traffic.requests == 0 {
-            "-".to_owned()
-        } else {
-            traffic.time_ms.map_or(UNKNOWN.to_owned(), format_latency)
-        },
+        latency,
         traffic.errors.to_string(),
         traffic.crashes.to_string(),
     ];
@@ -108,8 +116,8 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
     ))
 }
 
-/// Whether the operation's `checked` describes the harm until its rollback, and not an earlier
-/// wave.
+/// Whether `operation.checked`, its latest sentence about traffic, describes the harm until the
+/// rollback. Otherwise the sentence is left from an earlier wave.
 fn is_checked_from_rollback(operation: &OperationView) -> bool {
     if operation.checked.is_empty() {
         return false;
@@ -120,6 +128,7 @@ fn is_checked_from_rollback(operation: &OperationView) -> bool {
         .rfind(|step| !step.checked.is_empty())
     {
         Some(step) => step.name == StepKind::Restore,
+        // Older members send the sentence only inside the step's summary.
         None => older_releases::is_checked_from_rollback(operation),
     }
 }

@@ -1,8 +1,9 @@
 //! Reads facts from the sentences of agents and members before 0.4.0, which have no fields for
 //! them.
 //!
-//! These sentences are released, so nothing here follows a later change of wording. Present agents
-//! also send no facts with a failure that quotes Kong, or that they read back from their ledger.
+//! Those releases can no longer change, so do not adapt these parsers when a message is reworded.
+//! They also serve current agents, which send no facts with a failure that quotes Kong or that they
+//! read back from their state file.
 
 use crate::codes::Code;
 use crate::operation::StepKind;
@@ -26,6 +27,7 @@ pub(super) fn parse_facts(code: &Code, message: &str) -> ProblemFacts {
                 .collect();
         }
         Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => {
+            // The message begins with "Kong VERSION".
             facts.kong_on_disk = message.split(' ').nth(1).unwrap_or_default().to_owned();
         }
         _ => {}
@@ -33,7 +35,7 @@ pub(super) fn parse_facts(code: &Code, message: &str) -> ProblemFacts {
     facts
 }
 
-/// Whether the operation's `checked` comes from its rollback.
+/// Whether `operation.checked`, its latest sentence about traffic, comes from its rollback.
 pub(super) fn is_checked_from_rollback(operation: &OperationView) -> bool {
     operation
         .steps_of(StepKind::Restore)

@@ -1,4 +1,5 @@
-//! The events of operations in chronological order.
+//! Flattens the views of operations into a chronological log: the start, each step on each node,
+//! the interventions of people, and the end.
 
 use prost_types::Timestamp;
 use serde::Serialize;
@@ -14,7 +15,9 @@ pub struct Line {
     pub node: String,
     /// "enable wave 2"; empty for the operation as a whole.
     pub step: String,
+    /// What happened, such as "begins", a node's result, or the verb of an intervention.
     pub what: String,
+    /// The error code; empty if nothing went wrong.
     pub code: String,
     pub message: String,
 }

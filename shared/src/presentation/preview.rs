@@ -1,5 +1,8 @@
 //! Describes what removing a plugin would do: where it is used, and the steps detach, disable and
 //! purge. Each use is an *entity*, that is, one plugin configuration in Kong.
+//!
+//! `references` in a preview counts all uses, while `entities` may list only some of them. On a
+//! node without a database, an entity is `declared_in` a declarative file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +44,7 @@ pub fn describe_removal(full_preview: &RemovePreview) -> String {
 ///
 /// `all_entities` still has the copy of every node, because the user must edit each node's file.
 fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> String {
+    // The scan for uses has failed.
     if let Some(scan_error) = &preview.unknown {
         let text = if scan_error.code == Code::NO_ADMIN_API {
             "delete nothing: its configurations must be gone from the control plane already"
@@ -53,6 +57,7 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
         return "check again that there is nothing to delete".to_owned();
     }
 
+    // kctl deletes neither what people declared in a file, nor what the ingress controller made.
     let files_to_edit: Vec<String> = all_entities
         .iter()
         .filter(|entity| !entity.declared_in.is_empty() && !entity.managed && !entity.from_ingress)
@@ -112,6 +117,7 @@ fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
         .filter(|entity| entity.from_ingress)
         .map(|entity| entity.delete_command.as_str())
         .collect();
+    // The command is empty if the entity's tags do not name its object.
     let has_unnamed = commands.remove("");
 
     let mut lines: Vec<String> = commands
@@ -127,7 +133,9 @@ fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
     }
     if has_unnamed {
         lines.push(
-            "some tags name no object; list all with: kubectl get kongplugins,kongclusterplugins -A".into(),
+            "some tags name no object; list all with: \
+             kubectl get kongplugins,kongclusterplugins -A"
+                .into(),
         );
     }
     lines
@@ -154,6 +162,7 @@ fn describe_uses(preview: &RemovePreview) -> String {
     if preview.references == 0 {
         return "is used by nothing.".into();
     }
+
     let named: Vec<String> = preview
         .entities
         .iter()
@@ -161,9 +170,10 @@ fn describe_uses(preview: &RemovePreview) -> String {
         .take(MAX_NAMED_USES)
         .map(|entity| entity.attached_to.join(" with "))
         .collect();
-    let more = preview.references as usize
-        - named.len()
-        - count_global(&preview.entities).min(preview.references as usize);
+    // A global use has no name, and the scopes already mention it.
+    let total = preview.references as usize;
+    let global = count_global(&preview.entities).min(total);
+    let more = total - named.len() - global;
     let names = match (named.is_empty(), more) {
         (true, _) => ".".to_owned(),
         (false, 0) => format!(": {}.", named.join(", ")),
@@ -229,6 +239,7 @@ mod tests {
     use super::*;
     use crate::proto::v1::ErrorView;
 
+    /// A preview with one entity for each pair of a scope and the objects that it is attached to.
     fn preview(scopes: &[(&str, &str)]) -> RemovePreview {
         let entity = |(scope, names): &(&str, &str)| EntityView {
             scope: (*scope).into(),
@@ -264,7 +275,8 @@ mod tests {
             (&[("global", "")], "is used by all requests (globally)."),
             (
                 &[("route+consumer", "route r+consumer c"), ("global", "")],
-                "is used by all requests (globally) and 1 route with consumer: route r with consumer c.",
+                "is used by all requests (globally) and 1 route with consumer: \
+                 route r with consumer c.",
             ),
         ] {
             assert_eq!(describe_uses(&preview(entities)), expected);
@@ -307,6 +319,7 @@ mod tests {
 
     #[test]
     fn kubernetes_objects_are_named_once_and_the_list_is_bounded() {
+        // Twelve objects with two entities each, and one entity whose object is unknown.
         let mut many = preview(&[("route", "route r"); 25]);
         for (n, entity) in many.entities.iter_mut().enumerate() {
             entity.from_ingress = true;

@@ -30,6 +30,7 @@ pub struct SuggestedCommand {
     subcommand: String,
     arguments: Vec<String>,
     target: Vec<Target>,
+    /// Kept apart, so that the command displays its words in their original order.
     arguments_after_target: Vec<String>,
 }
 
@@ -63,7 +64,8 @@ impl SuggestedCommand {
         }
 
         while let Some(word) = words.next() {
-            let value = words.next_if(|_| matches!(word, "--node" | "--group"));
+            let takes_value = matches!(word, "--node" | "--group");
+            let value = if takes_value { words.next() } else { None };
             command = match (word, value) {
                 ("--all-nodes", _) => command.all_nodes(),
                 ("--local", _) => command.with_target(Target::Local),

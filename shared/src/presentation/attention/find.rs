@@ -44,7 +44,7 @@ impl AttentionItem {
         }
     }
 
-    /// An empty text names no node.
+    /// Sets the node, unless `node` is empty, which is how a view says "no node".
     fn with_node(self, node: &str) -> Self {
         Self {
             node: (!node.is_empty()).then(|| node.to_owned()),
@@ -94,7 +94,7 @@ pub fn find_member_problems(cluster: &ClusterView) -> Vec<AttentionItem> {
     for member in cluster
         .members
         .iter()
-        .filter(|m| m.state == MemberState::Unreachable)
+        .filter(|member| member.state == MemberState::Unreachable)
     {
         let message = format!("member {} ({}) does not answer", member.id, member.address);
         let remedy = "on its machine: systemctl start kctl-control-plane";
@@ -221,14 +221,20 @@ fn find_failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> 
     })
 }
 
+/// A warning for each group whose nodes run different versions of Kong.
 fn find_kong_skew(view: &StatusView) -> Vec<AttentionItem> {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for node in view.nodes.iter().filter(|n| !n.kong_version.is_empty()) {
+    for node in view
+        .nodes
+        .iter()
+        .filter(|node| !node.kong_version.is_empty())
+    {
         groups
             .entry(&node.group)
             .or_default()
             .insert(crate::version::kong_numbers(&node.kong_version));
     }
+
     let mixed_groups = groups
         .into_iter()
         .filter(|(_, versions)| versions.len() > 1);
@@ -350,6 +356,8 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
         if is_informational(&code) || is_plugin_error {
             continue;
         }
+
+        // If the leader knows which change caused the condition, the fix is to undo that change.
         let facts = read_facts(condition.facts.as_ref(), &code, &condition.message);
         if facts.undo_command.is_empty() {
             let remedy = remedy::for_condition(plugins, node, &code, &facts);

@@ -13,6 +13,8 @@ const RUN_DOCTOR: &str = "on the node: kctl doctor --local --conf KONG.CONF --fi
 /// repaired.
 const REPLACE_CONTAINER: &str =
     "replace the node; to find the cause first, run there: kctl doctor --local";
+const START_KONG: &str = "on the node: systemctl start kong; \
+                          if it does not start: kctl doctor --local --conf KONG.CONF";
 
 impl From<&str> for Remedy {
     fn from(text: &str) -> Self {
@@ -59,7 +61,8 @@ pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> 
         advise_install_or_delete(plugin, group)
     } else {
         format!(
-            "{plugin} is not from kctl: go back to the former image, or correct the image or KONG_PLUGINS"
+            "{plugin} is not from kctl: go back to the former image, \
+             or correct the image or KONG_PLUGINS"
         )
     }
 }
@@ -120,9 +123,7 @@ pub fn for_condition(
             for_plugin_in_use(plugins, node, &facts.plugins)
         }
         Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
-        Code::KONG_DOWN => "on the node: systemctl start kong; \
-             if it does not start: kctl doctor --local --conf KONG.CONF"
-            .into(),
+        Code::KONG_DOWN => START_KONG.into(),
         Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => {
             let lint = lint_command(&facts.kong_on_disk, &node.group);
             format!("do not restart or reload Kong yet; check the plugins: {lint}").into()

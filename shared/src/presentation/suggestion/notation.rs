@@ -1,4 +1,5 @@
-//! How a command is written inside a text, and the only reader of that notation.
+//! Finds the commands inside a message, so that kctl can adapt or highlight them. Messages follow
+//! this notation:
 //!
 //! - A command **begins** at the start of a word, with `kctl` and one of [`TOP_LEVEL_COMMANDS`], or
 //!   with one of [`OTHER_PROGRAMS`]. So "kctl cannot read it" is a sentence.
@@ -124,11 +125,13 @@ fn first_word(text: &str) -> &str {
     &text[..end.unwrap_or(text.len())]
 }
 
+/// Returns `text` up to its first terminator or full stop outside of single quotes.
 fn cut_at_punctuation(text: &str) -> &str {
     let mut is_in_quotes = false;
     for (at, character) in text.char_indices() {
         let (command, rest) = text.split_at(at);
         if character == '\'' {
+            // Only a quote at the start of a word opens an argument; others may be apostrophes.
             is_in_quotes = !is_in_quotes && command.ends_with(' ');
         }
         if is_in_quotes && character != '\n' {
@@ -147,6 +150,7 @@ fn is_full_stop(before: &str, rest: &str) -> bool {
     ends_word && !before.ends_with([' ', '.'])
 }
 
+/// Returns `command` up to the first of [`PROSE_WORDS`], where the sentence continues.
 fn cut_at_prose(command: &str) -> &str {
     for (at, _) in command.match_indices(' ') {
         let mut words = command[at + 1..].split(' ');

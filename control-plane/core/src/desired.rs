@@ -8,6 +8,11 @@
 //!
 //! A plugin with an empty spec is to be removed. A plugin that the spec does not name is left
 //! alone.
+//!
+//! A spec may also have a task on Kong's plugin configurations (*entities*). Usually only one node
+//! of a group, the *applier*, gets such a task.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeSet;
 
@@ -50,15 +55,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         .as_ref()
         .map(|hold| HoldSpec { drain: hold.drain });
     if let Some(grant) = record.leaving_grant() {
-        // A leaving node removes everything that kctl put there.
-        let leftovers = leftovers_on(group, node).map(|(name, _)| name);
-        for name in group.plugins.keys().chain(leftovers) {
-            spec.plugins.insert(name.clone(), removal_spec(grant));
-        }
-        spec.task = group
-            .plugins
-            .values()
-            .find_map(|plugin| entity_task(state.running_operation(plugin)?, node));
+        add_removal_of_all_plugins(state, group, node, grant, &mut spec);
         return spec;
     }
 
@@ -68,7 +65,8 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     }
     spec.secrets.clone_from(&group.configs.secrets);
 
-    // Leftovers come first, so that the group's entry for the same plugin replaces them.
+    // Leftovers are plugins that the group has removed without this node. They come first, so that
+    // the group's entry for the same plugin replaces them.
     for (name, grant) in leftovers_on(group, node) {
         spec.plugins
             .insert(name.clone(), removal_spec(record.latest_grant(grant)));
@@ -91,17 +89,39 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
 
 /// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
 pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {
-    let known = state.nodes.get(node);
-    if known.is_some_and(|known| known.nonce == agent.start.nonce && known.silent_since().is_none())
-    {
+    let is_registered = state
+        .nodes
+        .get(node)
+        .is_some_and(|record| record.nonce == agent.start.nonce && record.silent_since().is_none());
+    if is_registered {
         return node_spec(state, node);
     }
+
     // Tasks are addressed to a name, which may still belong to another agent.
     NodeSpec {
         task: None,
         configs: None,
         ..node_spec(&ephemeral::simulate_arrival(state, node, agent), node)
     }
+}
+
+/// Makes a leaving node remove everything that kctl put there. If it is an applier, it keeps its
+/// task.
+fn add_removal_of_all_plugins(
+    state: &ClusterState,
+    group: &Group,
+    node: &NodeId,
+    grant: Grant,
+    spec: &mut NodeSpec,
+) {
+    let leftovers = leftovers_on(group, node).map(|(name, _)| name);
+    for name in group.plugins.keys().chain(leftovers) {
+        spec.plugins.insert(name.clone(), removal_spec(grant));
+    }
+    spec.task = group
+        .plugins
+        .values()
+        .find_map(|plugin| entity_task(state.running_operation(plugin)?, node));
 }
 
 /// The plugins that were removed from the group but not yet from this node, each with its grant.
@@ -166,7 +186,7 @@ fn signature_policy(state: &ClusterState, group: &Group, spec: &NodeSpec) -> Sig
     }
 }
 
-/// Returns `None` if the plugin does not concern this node.
+/// The node's spec for one plugin. Returns `None` if the plugin does not concern this node.
 fn plugin_spec(
     state: &ClusterState,
     node: &NodeId,
@@ -176,7 +196,7 @@ fn plugin_spec(
 ) -> Option<PluginSpec> {
     let mut spec = PluginSpec {
         grant: record.latest_grant(plugin.grant),
-        // Take over what the former installation of this node's agent had listed.
+        // An agent that has replaced another installation takes over the plugins of that one.
         adopt: record.succeeds && plugin.grant < record.since,
         ..PluginSpec::default()
     };
@@ -210,44 +230,65 @@ fn plugin_spec(
         };
         is_concerned = true;
         spec.grant = grant;
-        spec.operation = operation.id.clone();
-        // These hold only while the preflight is the node's latest step.
-        spec.preflight = None;
-        spec.boot = false;
-        spec.force_config = false;
-
-        match step.kind {
-            StepKind::Stage => spec.staged.extend(release.clone()),
-            StepKind::Preflight => {
-                spec.staged.extend(release.clone());
-                spec.preflight = release.clone();
-                spec.boot = operation.needs_scratch_kong_on(node);
-                spec.force_config = operation.force_config;
-            }
-            StepKind::Enable => {
-                spec.staged.extend(release.clone());
-                spec.enabled = release.clone();
-                spec.adopt |= operation.adopt;
-            }
-            StepKind::Detach | StepKind::Attach => {}
-            StepKind::Disable => {
-                // Files stay until no node runs them, including files that a node already had when
-                // it joined.
-                spec.staged.extend(release.clone());
-                spec.enabled = None;
-            }
-            StepKind::Purge => {
-                spec.enabled = None;
-                spec.staged.clear();
-            }
-            StepKind::Restore => spec.enabled = previous.clone(),
-            StepKind::Unstage => {
-                spec.enabled = previous.clone();
-                spec.staged = previous.iter().cloned().collect();
-            }
-        }
+        apply_step(
+            &mut spec,
+            operation,
+            node,
+            step.kind,
+            release.as_ref(),
+            previous.as_ref(),
+        );
     }
     is_concerned.then_some(spec)
+}
+
+/// Changes `spec` as a step of this `kind` asks. The operation installs or removes `release`, and a
+/// rollback returns the node to `previous`.
+fn apply_step(
+    spec: &mut PluginSpec,
+    operation: &Operation,
+    node: &NodeId,
+    kind: StepKind,
+    release: Option<&ReleaseRef>,
+    previous: Option<&ReleaseRef>,
+) {
+    spec.operation = operation.id.clone();
+    // These hold only while the preflight is the node's latest step.
+    spec.preflight = None;
+    spec.boot = false;
+    spec.force_config = false;
+
+    match kind {
+        StepKind::Stage => spec.staged.extend(release.cloned()),
+        StepKind::Preflight => {
+            spec.staged.extend(release.cloned());
+            spec.preflight = release.cloned();
+            spec.boot = operation.needs_scratch_kong_on(node);
+            spec.force_config = operation.force_config;
+        }
+        StepKind::Enable => {
+            spec.staged.extend(release.cloned());
+            spec.enabled = release.cloned();
+            spec.adopt |= operation.adopt;
+        }
+        // These change only entities.
+        StepKind::Detach | StepKind::Attach => {}
+        StepKind::Disable => {
+            // Files stay until no node runs them, including files that a node already had when it
+            // joined.
+            spec.staged.extend(release.cloned());
+            spec.enabled = None;
+        }
+        StepKind::Purge => {
+            spec.enabled = None;
+            spec.staged.clear();
+        }
+        StepKind::Restore => spec.enabled = previous.cloned(),
+        StepKind::Unstage => {
+            spec.enabled = previous.cloned();
+            spec.staged = previous.into_iter().cloned().collect();
+        }
+    }
 }
 
 /// The release that the node runs while no operation changes it.
@@ -284,6 +325,8 @@ fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
     entry.grant
 }
 
+/// Keeps the former release enabled where the new one would conflict with another plugin.
+///
 /// The operations of a batch reach a node one after another. A release that shares a module with
 /// another plugin is enabled only while that plugin's release has the same module, so that Kong can
 /// load every spec.
@@ -321,6 +364,7 @@ fn is_enabled_too_early(
     else {
         return false;
     };
+
     let is_new = Some(release.digest) != plugin.release;
     let mut other_releases = spec
         .plugins
@@ -334,8 +378,8 @@ fn enabled_release<'a>(state: &'a ClusterState, spec: &PluginSpec) -> Option<&'a
     state.releases.get(&spec.enabled.as_ref()?.digest)
 }
 
-/// The purpose of the last step that was dispatched to the node. So it changes only with the node's
-/// grant.
+/// Why the node gets its release: as an ordinary change, or for example as a rescue. This follows
+/// the last step that was dispatched to the node, so it changes only with the node's grant.
 fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
     let last_dispatched = operation
         .steps
@@ -374,10 +418,12 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
     if applier != node && !group.configs.in_files {
         return None;
     }
+
     Some(ConfigTask {
         grant: *grant,
         revision: revision.number,
         set: revision.set,
+        // Once Kong has the revision, the task is to compare, and with `heal` to undo drift.
         write: revision.applied.is_none()
             && !(group.hold.is_some() && Mutant::HeldCountsAsApplied.is_planted()),
         heal: group.configs.heal || group.configs.in_files,

@@ -71,6 +71,7 @@ pub struct WaitingOn {
 /// Why each live operation does not move.
 pub type WaitingReport = BTreeMap<OperationId, Vec<WaitingOn>>;
 
+/// The result of [`plan`]: the commands to propose, and the reasons to wait that users see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Plan {
@@ -85,6 +86,7 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
         commands: ephemeral::plan_expiry(state, fleet, now),
         ..Plan::default()
     };
+
     let mut busy_nodes = BusyNodes::of(state);
     for operation in state.live_operations() {
         let mut round = PlanningRound {
@@ -99,6 +101,7 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
         database::merge_waits(&mut round.waiting);
         plan.report.insert(operation.id.clone(), round.waiting);
     }
+
     plan.commands.extend(configs::plan(state, fleet, now));
     plan.commands
         .extend(plan_forgetting_leftovers(state, fleet));
@@ -107,7 +110,8 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
     plan
 }
 
-/// Forgets leftovers on nodes that have removed the plugin after the operation ended without them.
+/// Forgets the *leftovers* that agents have removed by now: plugins that stayed on a node because
+/// their removal ended without it.
 fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     let mut commands = Vec::new();
     for (group, record) in &state.groups {
@@ -125,6 +129,7 @@ fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command
                         group: group.clone(),
                         plugin: plugin.clone(),
                         node: node.clone(),
+                        // Another ephemeral node of this name may have the same leftover.
                         answer: state.is_ephemeral(node).then_some(*grant),
                     });
                 }
@@ -155,6 +160,7 @@ impl BusyNodes {
                 nodes.extend(step.acting_nodes().cloned());
             }
         }
+
         let appliers = state
             .live_operations()
             .filter_map(|operation| operation.applier.as_ref());
@@ -236,7 +242,8 @@ impl<'a> PlanningRound<'a> {
         field
     }
 
-    /// `checked` says what the step has checked on traffic.
+    /// The command that passes the current barrier. `checked` says what the step has checked on
+    /// traffic, and `scanned` is the grant of the scan for entities that the decision rests on.
     fn advance_command(
         &self,
         summary: String,
@@ -258,6 +265,7 @@ impl<'a> PlanningRound<'a> {
         }
     }
 
+    /// The command that replaces the remaining steps, for example by those of a rollback.
     fn reroute_command(&self, phase: Phase, error: Option<Failure>, steps: Vec<Step>) -> Command {
         let operation = self.operation.id.clone();
         let from = self.operation.cursor;
@@ -313,8 +321,8 @@ impl<'a> PlanningRound<'a> {
             return Some(abort);
         }
 
-        // Entity work. The applier is checked in later steps too, because an entity may appear
-        // after detaching.
+        // One node, the applier, works on the plugin's configurations in Kong (entities). It is
+        // checked in later steps too, because an entity may appear after detaching.
         if let Some(command) = detach::plan_entity_work(self, step, &mut busy_nodes.appliers) {
             return Some(command);
         }
@@ -475,8 +483,9 @@ impl<'a> PlanningRound<'a> {
         let mut selected = Vec::new();
         for node in candidates {
             // A node that already reloads for another operation is not counted again.
-            let has_room = free_slots > 0
-                && (reloading.contains(&node) || reloading.len() - stuck_nodes < group_limit);
+            let has_group_room =
+                reloading.contains(&node) || reloading.len() - stuck_nodes < group_limit;
+            let has_room = free_slots > 0 && has_group_room;
             if has_room || traffic::is_urgent(self, step, &node) {
                 free_slots = free_slots.saturating_sub(1);
                 reloading.insert(node.clone());

@@ -8,7 +8,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
-use kctl_shared::spec::{Grant, NodeStatus};
+use kctl_shared::spec::{EntityReport, Grant, NodeStatus};
 
 use super::data_planes::{self, WaitUntil};
 use super::detach::{applier_report, wait_for_plane};
@@ -22,6 +22,7 @@ const COMPLETE_SCANS: u64 = 2;
 /// How many refused entities are named one by one.
 const MAX_LISTED_REFUSALS: usize = 20;
 
+/// Returns the command that ends the step, or records in `round` why the step still waits.
 pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
     let applier = operation.applier.as_ref()?.node.clone();
@@ -32,21 +33,7 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // List rejected entities before any return below, so that users see them while the step waits.
     // They do not block it.
-    for (id, refusal) in task.refused.iter().take(MAX_LISTED_REFUSALS) {
-        let scope = operation
-            .entities
-            .get(id)
-            .map(String::as_str)
-            .unwrap_or_default();
-        let message = format!("{scope} {id} cannot be re-created: {}", refusal.message);
-        let since = round.step_started_at();
-        round.waiting.push(WaitingOn {
-            node: None,
-            reason: refusal.code.clone(),
-            message,
-            since,
-        });
-    }
+    report_refusals(round, task);
 
     // The applier must find the entities in consecutive scans.
     if let Some(obstacle) = &task.waiting {
@@ -71,26 +58,44 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     }
     if let Some(former) = find_active_former_applier(round) {
         let message = format!(
-            "{former} worked on plugin configurations before and has not confirmed yet that it stopped"
+            "{former} worked on plugin configurations before and has not confirmed yet that \
+             it stopped"
         );
         return round.wait_for(&former, Code::IN_PROGRESS, message);
     }
 
-    let refused_count = task.refused.len();
-    let restored_count = operation.entities.len().saturating_sub(refused_count);
-    let configurations = plural::count(operation.entities.len(), "configuration");
+    Some(Command::ConcludeAttach {
+        operation: operation.id.clone(),
+        from: operation.cursor,
+        refused: task.refused.clone(),
+        summary: summarize(operation.entities.len(), task.refused.len()),
+    })
+}
+
+fn report_refusals(round: &mut PlanningRound<'_>, task: &EntityReport) {
+    for (id, refusal) in task.refused.iter().take(MAX_LISTED_REFUSALS) {
+        let scope = round.operation.entities.get(id).map_or("", String::as_str);
+        let message = format!("{scope} {id} cannot be re-created: {}", refusal.message);
+        let since = round.step_started_at();
+        round.waiting.push(WaitingOn {
+            node: None,
+            reason: refusal.code.clone(),
+            message,
+            since,
+        });
+    }
+}
+
+fn summarize(total: usize, refused_count: usize) -> String {
+    let restored_count = total.saturating_sub(refused_count);
+    let configurations = plural::count(total, "configuration");
     let are = plural::verb(restored_count, "are");
     let mut summary =
         format!("{restored_count} of {configurations} {are} there again (checked twice)");
     if refused_count > 0 {
         summary.push_str(&format!("; {refused_count} refused by Kong"));
     }
-    Some(Command::ConcludeAttach {
-        operation: operation.id.clone(),
-        from: operation.cursor,
-        refused: task.refused.clone(),
-        summary,
-    })
+    summary
 }
 
 /// A former applier that has not stopped yet. It could re-create entities that people delete after

@@ -1,9 +1,12 @@
-//! Decides when a step is over for a node, and when it is over for all.
+//! Decides when a step of an operation is over for a node ([`judge`]), and what a removal needs
+//! beyond that to pass the *barrier* at the step's end ([`check_removal_barrier`]).
 //!
 //! A *grant* allows a node to act in a step. The node's *answer* is the status of the plugin that
 //! its agent reports under that grant. An answer that shows what the step requires is a *proof*,
 //! and verifies the node. Anything else fails it, excuses it, or becomes a reason to wait that
 //! users see.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
@@ -23,6 +26,7 @@ use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{NodeStep, OperationKind, RETRY_MS, Step, StepKind, Verdict};
 
+/// Whether the step is over for a node, or why it still waits for the node.
 pub(crate) enum Judgement {
     Over(Verdict),
     Open(WaitingOn),
@@ -38,7 +42,7 @@ pub(crate) fn judge(
 ) -> Judgement {
     let dispatched_at = joined.entry.dispatched_at.unwrap_or(round.now);
     let clone_wait = clones::check_node(round, joined.node);
-    // The answer of one of two clones says nothing about the other.
+    // If two machines run under this node's id, the answer of one says nothing about the other.
     let answer = match clone_wait {
         Some(_) => None,
         None => joined.answer(&round.operation.plugin, grant),
@@ -49,6 +53,8 @@ pub(crate) fn judge(
         return Judgement::Over(verdict);
     }
 
+    // Go on without a node whose Kong is down but has the change for its next start, and without
+    // one that only has files left to delete in a rollback.
     let awaits_start = !joined.is_ephemeral()
         && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched_at));
     // Older members would not remember what such a node has left over.
@@ -69,6 +75,7 @@ pub(crate) fn judge(
     // A new leader fails no node until the agents have had time to report to it.
     let is_overdue =
         round.now.since(dispatched_at) > deadline_ms && round.fleet.is_grace_over(round.now);
+    // A silent ephemeral node has probably gone. Removals and rollbacks have no deadline.
     let will_be_excused = joined.is_ephemeral() && waiting.reason == Code::AGENT_UNREACHABLE;
     if is_overdue && !step.kind.must_succeed_everywhere() && !will_be_excused {
         return Judgement::Over(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
@@ -247,6 +254,7 @@ fn explain_wait(
         return waiting(Code::AGENT_UNREACHABLE, message, last_seen);
     }
 
+    // Then come problems of the whole node: its database, and its load balancer's hooks.
     let status = joined.report.map(|report| &report.status);
     let kong = status.map(|status| status.kong.state).unwrap_or_default();
     // Files need no database, but an agent is slow while its Kong hangs.
@@ -273,9 +281,21 @@ fn explain_wait(
     // An install works without a running Kong, so that is the reason only if it takes long.
     let needs_kong =
         round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
+    let (code, message) = describe_progress(node, answer, kong, needs_kong);
+    waiting(code, message, since)
+}
+
+/// Says what a live agent is doing, or what keeps it from finishing. With `needs_kong`, a Kong that
+/// is down counts as such an obstacle.
+fn describe_progress(
+    node: &NodeId,
+    answer: Option<&PluginStatus>,
+    kong: KongState,
+    needs_kong: bool,
+) -> (Code, String) {
     let agent_wait = answer.and_then(|answer| answer.waiting.as_ref());
     let failure = answer.and_then(|answer| answer.failure.as_ref());
-    let (code, message) = match (agent_wait, failure) {
+    match (agent_wait, failure) {
         (Some(wait), _) if wait.code == Code::AWAITS_START => {
             (Code::KONG_DOWN, wait.message.clone())
         }
@@ -295,8 +315,7 @@ fn explain_wait(
             };
             (Code::IN_PROGRESS, progress)
         }
-    };
-    waiting(code, message, since)
+    }
 }
 
 /// Nodes that failed in a step that must succeed, and that should try again now.
@@ -324,9 +343,9 @@ fn is_retry_due(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> b
 
 /// Returns what a wave of a removal waits for besides its nodes' verdicts.
 ///
-/// The Admin API fence needs a scan that began after the last node dropped the plugin, and found no
-/// entity. The unload barrier comes before files are deleted, so it also needs all workers that may
-/// use those files to have exited.
+/// Before nodes without an Admin API drop the plugin (the *Admin API fence*), a new scan of Kong
+/// must find no configuration of it. The same holds before files are deleted (the *unload
+/// barrier*), and then all workers that may use those files must have exited too.
 pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> Vec<WaitingOn> {
     let operation = round.operation;
     if fence::required_scan(round.state, operation, operation.cursor).is_none() {

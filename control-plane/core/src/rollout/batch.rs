@@ -4,6 +4,8 @@
 //! They wait for each other before the preflight and before each wave, so that a node starts one
 //! scratch Kong and reloads once for all of them. They take their last step together, and roll back
 //! together.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
@@ -46,7 +48,8 @@ pub(crate) fn check_siblings_ready(round: &PlanningRound<'_>) -> Option<WaitingO
     }
     let other = batch::find_unready_sibling(round.state, round.operation)?;
     let message = format!(
-        "this operation finishes together with the one for {}, which is not ready yet (operation {})",
+        "this operation finishes together with the one for {}, \
+         which is not ready yet (operation {})",
         other.plugin, other.id
     );
     Some(waiting_on_batch(round.operation, message))
@@ -68,18 +71,21 @@ pub(crate) fn check_siblings_caught_up(
     step: &Step,
 ) -> Option<WaitingOn> {
     let operation = round.operation;
-    let is_shared = step.kind.runs_in_waves() || step.kind == StepKind::Preflight;
-    let is_about_to_begin = is_shared && step.nodes.values().all(|entry| entry.grant.is_none());
+    let is_taken_together = step.kind.runs_in_waves() || step.kind == StepKind::Preflight;
+    let is_about_to_begin =
+        is_taken_together && step.nodes.values().all(|entry| entry.grant.is_none());
     if !is_about_to_begin || operation.phase != Phase::Progressing {
         return None;
     }
+
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
         .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
         .filter(|other| !is_queued_for_applier(round, other))
         .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
-        "nodes reload once for this operation and the one for {}, which is still behind (operation {})",
+        "nodes reload once for this operation and the one for {}, \
+         which is still behind (operation {})",
         lagging_sibling.plugin, lagging_sibling.id
     );
     Some(waiting_on_batch(operation, message))
@@ -112,8 +118,9 @@ impl Position {
     }
 }
 
-/// Whether the operation may have to wait in line for its applier. A node works on one entity task
-/// at a time, and this one has a task of another operation too.
+/// Whether the operation may have to wait in line for its *applier*, the node that deletes its
+/// plugin's configurations. A node works on one such task at a time, and this one has a task of
+/// another operation too.
 fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
     let Some(applier) = &operation.applier else {
         return false;

@@ -30,7 +30,8 @@ pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<Wai
     }
     let message = if round.fleet.refused.contains_key(node) {
         format!(
-            "one of two copies of the agent of {node} has stopped; to go on with the other: kctl node approve {node}"
+            "one of two copies of the agent of {node} has stopped; to go on with the other: \
+             kctl node approve {node}"
         )
     } else {
         message(node)

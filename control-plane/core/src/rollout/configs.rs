@@ -8,6 +8,9 @@
 //!    an agent with the old one cannot overwrite later changes in Kong.
 //! 3. `ConcludeWatch` records what the revision did to the traffic.
 //!
+//! A *grant* is the log position of such a decision. Only a report that quotes the present grant
+//! counts.
+//!
 //! After the cluster was restored from a backup, agents only compare.
 
 use kctl_shared::codes::Code;
@@ -38,6 +41,7 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
         commands.extend(plan_writing(state, fleet, now, group, configs));
     }
 
+    // Conclude the watches on traffic that are over.
     for (group, record) in &state.groups {
         if let Some(newest) = record.configs.newest()
             && let Some(Progress::Over(outcome)) =
@@ -125,6 +129,8 @@ fn plan_conclusion(
     if configs.newest()?.applied.is_some() {
         return None;
     }
+
+    // A report counts only if it left out exactly the plugins that agents must leave alone now.
     let except = suspended_plugins(state, state.groups.get(group)?);
     let mut reports = Vec::new();
     for node in writers(state, group, configs) {
@@ -200,6 +206,7 @@ pub fn is_comparing(
     if configs.current().is_none() || state.is_group_held(group) {
         return false;
     }
+
     let mut active_writers = writers(state, group, configs)
         .filter(|node| fleet.can_write_configs(node, now) && !state.is_held(node));
     active_writers.any(|node| {
@@ -248,6 +255,7 @@ pub fn explain_wait(
         return Some(waiting(Some(node), Code::NODE_HELD, message));
     }
 
+    // Without an applier that can write, say whether another node can take over.
     let Some((node, _)) = configs
         .applier
         .as_ref()
@@ -279,13 +287,19 @@ pub fn explain_wait(
     if let Some(why) = report.and_then(|report| report.waiting.as_ref()) {
         return Some(waiting(Some(node), why.code.clone(), why.message.clone()));
     }
-    let message = match report
+    let message = describe_writing(node, report);
+    Some(waiting(Some(node), Code::IN_PROGRESS, message))
+}
+
+/// Describes the progress of a node that is writing without any obstacle.
+fn describe_writing(node: &NodeId, report: Option<&ConfigReport>) -> String {
+    // The number of pending configurations is known only after the first scan.
+    let pending = report
         .filter(|report| report.scans > 0)
-        .map(|report| report.pending)
-    {
+        .map(|report| report.pending);
+    match pending {
         None => format!("{node} compares the configurations"),
         Some(0) => format!("{node} checks the result"),
         Some(left) => format!("{node} is writing configurations; {left} left"),
-    };
-    Some(waiting(Some(node), Code::IN_PROGRESS, message))
+    }
 }

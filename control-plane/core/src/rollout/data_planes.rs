@@ -79,6 +79,7 @@ fn describe_outdated(name: &str) -> String {
 
 fn describe_disconnected(name: &str) -> String {
     format!(
-        "data plane {name} has lost its control plane and keeps the former configuration until it is connected again"
+        "data plane {name} has lost its control plane and keeps the former configuration until \
+         it is connected again"
     )
 }

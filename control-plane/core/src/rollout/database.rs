@@ -43,12 +43,10 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
     let operation = round.operation;
     // A wave's health matters only for a watch on traffic, or before a further step.
     let is_checked = operation.policy.is_watched() || operation.cursor + 1 < operation.steps.len();
+    // A person who promotes the wave has decided not to wait for it.
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
-    if step.kind != StepKind::Enable
-        || operation.phase != Phase::Progressing
-        || !is_checked
-        || is_promoted
-    {
+    let is_rolling_out = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
+    if !is_rolling_out || !is_checked || is_promoted {
         return WaveGate::Open;
     }
 
@@ -67,6 +65,7 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
         round.waiting.push(outage);
         gate = WaveGate::Closed(None);
     }
+
     if failures.is_empty() {
         return gate;
     }

@@ -9,7 +9,8 @@
 //!    have had time to notice.
 //!
 //! The applier goes on scanning in later steps. If an entity appears again, the removal starts
-//! over.
+//! over. Whenever its task changes, the applier gets a new *grant*, a log position that its reports
+//! quote. Scans under an older grant do not count.
 //!
 //! `--step` pauses the operation *before* the barrier, because a barrier that was passed days ago
 //! proves nothing.
@@ -33,7 +34,7 @@ use crate::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
 const EMPTY_SCANS: u64 = 2;
 /// How often the removal may start over for a re-created entity, before it stops and reports that.
 const MAX_RESTARTS: usize = 3;
-/// The same for how often further entities may be recorded, over all detach steps.
+/// How often further entities may be recorded, over all detach steps, before the removal stops too.
 const MAX_RERECORDED: u32 = 9;
 
 /// Keeps an applier assigned, and returns the operation to the detach step if an entity appears
@@ -66,6 +67,7 @@ pub(crate) fn plan_entity_work(
         return None;
     }
 
+    // Something has created an entity again.
     let attempts = operation
         .steps
         .iter()
@@ -89,9 +91,11 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     // A group of data planes has no entities to delete, and no Admin API for an applier.
     if has_only_data_planes(round) {
         let summary = if operation.policy.configs_gone {
-            "not checked: a person confirmed that the control plane has no configurations of the plugin"
+            "not checked: a person confirmed that the control plane has no configurations of \
+             the plugin"
         } else {
-            "these data planes take their configuration from another group, which no longer has the plugin"
+            "these data planes take their configuration from another group, \
+             which no longer has the plugin"
         };
         return Some(round.advance_command(summary.into(), None, None));
     }
@@ -157,6 +161,7 @@ fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -
     round
         .state
         .staying_nodes_of(&round.operation.group)
+        // Only a Kong without a database has a declarative configuration.
         .filter(|(node, record)| record.facts.datastore.is_empty() && *node != applier)
         .map(|(node, _)| node)
         .filter(|node| {
@@ -299,22 +304,25 @@ pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> O
     })
 }
 
-/// Whether the group has only data planes. They run the configuration of another group, which had
-/// lost the plugin before this removal could begin, or that of a control plane for which a person
-/// has confirmed this.
+/// Whether the group has only data planes, which have no entities of their own.
+///
+/// Their Kong control plane had lost the plugin before this removal could begin. Either it is in
+/// another group, or a person has confirmed this with `--configs-gone`.
 fn has_only_data_planes(round: &PlanningRound<'_>) -> bool {
     let nodes = round.state.nodes_of(&round.operation.group);
     let mut nodes = nodes
         .filter(|(_, node)| node.silent_since().is_none())
         .peekable();
-    nodes.peek().is_some()
-        && nodes.all(|(id, node)| {
-            let role = round.fleet.status(id).map(|status| &status.kong.role);
-            let is_data_plane = role.map_or(round.operation.policy.configs_gone, |role| {
-                *role == KongRole::DataPlane
-            });
-            !node.facts.has_admin_api && is_data_plane
-        })
+    let has_nodes = nodes.peek().is_some();
+    has_nodes && nodes.all(|(id, node)| !node.facts.has_admin_api && is_data_plane(round, id))
+}
+
+fn is_data_plane(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+    match round.fleet.status(node) {
+        Some(status) => status.kong.role == KongRole::DataPlane,
+        // Until the node reports, go by `--configs-gone`, which is only for data planes.
+        None => round.operation.policy.configs_gone,
+    }
 }
 
 /// The applier's answer to its current grant, if it has finished a scan under it. The operation id
@@ -327,7 +335,8 @@ pub(crate) fn applier_report<'a>(
     let report = round.current_report(&applier.node)?;
     let task = report.status.task.as_ref()?;
     let is_current = task.grant == applier.grant && task.operation == round.operation.id;
-    (is_current && (task.scans > 0 || task.waiting.is_some())).then_some((task, report))
+    let has_result = task.scans > 0 || task.waiting.is_some();
+    (is_current && has_result).then_some((task, report))
 }
 
 /// Whether the node belongs to the cluster and can work on Kong's Admin API now.
@@ -372,6 +381,7 @@ fn plan_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) 
         }
         Choice::Among(successors) => successors,
     };
+
     // Without a successor, an applier that only lacks the plugin keeps the task.
     if successors.is_empty() && current.is_some_and(|applier| !applier.may_be_writing) {
         return None;
@@ -434,7 +444,8 @@ fn unreachable_code(round: &PlanningRound<'_>, node: &NodeId) -> Code {
 
 fn waiting_on_recreated_entities(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
     let message = format!(
-        "{} of {} {} created again and again; stop the tool or person that creates them, then delete them",
+        "{} of {} {} created again and again; stop the tool or person that creates them, \
+         then delete them",
         plural::count(count, "configuration"),
         round.operation.plugin,
         plural::verb(count, "were")

@@ -50,7 +50,7 @@ pub struct Newcomer<'a> {
     pub kong: &'a KongFacts,
     /// Why the agent is not the registered one, if so; see [`super::fleet::find_reject_reason`].
     pub mismatch: Option<RejectReason>,
-    /// The node has a stream.
+    /// An agent is already connected under this name.
     pub connected: bool,
 }
 
@@ -65,7 +65,7 @@ pub fn decide_arrival(
         node,
         agent,
         kong,
-        mismatch: stranger,
+        mismatch,
         connected,
     } = newcomer;
     let known = state.nodes.get(node);
@@ -75,16 +75,18 @@ pub fn decide_arrival(
         .busy_until(node)
         .max(fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS));
 
-    match (stranger, ephemeral) {
-        (Some(why), None) => return Arrival::Rejected(why),
+    match (mismatch, ephemeral) {
+        // Without approval, another agent may take only the name of an ephemeral node.
+        (Some(reason), None) => return Arrival::Rejected(reason),
+        // It has to wait while the former agent is connected, or may still write to Kong.
         (Some(_), Some(_)) if connected => return Arrival::Clone(clones::fault(node)),
         (Some(_), Some(_)) if is_applier(state, node) && now < leased_until => {
             let message =
                 format!("the former agent of node {node} may work until its lease expires");
             return Arrival::Early(Fault::new(Code::NODE_ID_IN_USE, message));
         }
-        // A node whose Kong started with the spec of a lagging member may have plugins that it did
-        // not arrive with.
+        // The registered agent is back. It has to arrive anew if it was excused as silent, or has
+        // unwanted plugins: its Kong may have started with the spec of a lagging member.
         (None, Some(record))
             if record.silent_since.is_none()
                 && find_unwanted_plugins(state, node, &agent.group, &agent.plugins).is_empty() =>
@@ -157,6 +159,7 @@ fn plan_node_expiry(
             start: start(),
             is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
         },
+        // It is excused already.
         Some(_) => return None,
     };
     Some(Command::ChangeEphemeral {
@@ -169,6 +172,8 @@ fn plan_node_expiry(
 pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
     let state = round.state;
     let operation = round.operation;
+
+    // The release may be what kills the nodes.
     let vanished = operation.vanished();
     let max_failures = operation.policy.max_failures;
     if vanished.len() > max_failures.saturating_add(VANISHED_BY_CHANCE) {
@@ -195,6 +200,8 @@ pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
             "the nodes that have not gone have failed or were excused",
         ));
     }
+
+    // An operation on all nodes can wait for a new one, unlike one that names its nodes.
     let Target::Nodes(targets) = &operation.target else {
         return None;
     };
@@ -209,7 +216,8 @@ pub(super) fn check_nodes_remain(round: &PlanningRound<'_>) -> Option<WaitingOn>
         node: None,
         reason: Code::NO_NODES,
         message: format!(
-            "the operation has no nodes left and waits for a new node to start; to give up: kctl operation abort {}",
+            "the operation has no nodes left and waits for a new node to start; to give up: \
+             kctl operation abort {}",
             operation.id
         ),
         since: operation.last_progress_at(),

@@ -50,6 +50,7 @@ impl Series {
 }
 
 impl FailedStarts {
+    /// Notes a failed start, and forgets the containers that have stopped reporting.
     pub fn record(&mut self, node: NodeId, latest: FailedStart, now: Timestamp) {
         self.0
             .retain(|_, series| now.since(series.latest_at) < MAX_VALIDITY_MS);
@@ -110,6 +111,7 @@ mod tests {
     fn a_crash_loop_is_shown_without_a_gap_and_not_for_long_after_its_end() {
         let mut starts = FailedStarts::default();
         let mut second = 0;
+        // The pauses of Kubernetes, in seconds. Each start takes 20 seconds more until it fails.
         for pause in [10, 20, 40, 80, 160, 300, 300] {
             record(&mut starts, "pod", second);
             second += pause + 20;
@@ -119,14 +121,18 @@ mod tests {
                 "after a pause of {pause} s"
             );
         }
+
+        // Six minutes after the last report.
         assert_eq!(starts.current(Timestamp((second + 40) * 1000)).count(), 0);
     }
 
     #[test]
     fn the_newest_reports_displace_the_oldest() {
         let mut starts = FailedStarts::default();
-        (0..=MAX_CONTAINERS)
-            .for_each(|n| record(&mut starts, &format!("pod-{n}"), u64::from(n > 0)));
+        record(&mut starts, "pod-0", 0);
+        for n in 1..=MAX_CONTAINERS {
+            record(&mut starts, &format!("pod-{n}"), 1);
+        }
 
         let nodes: Vec<_> = starts
             .current(Timestamp(1000))

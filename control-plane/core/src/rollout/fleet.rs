@@ -5,6 +5,8 @@
 //! starts with an empty one, and gives the agents a grace period to report.
 //!
 //! An agent identifies its *installation* by a random `nonce`, and counts its *starts* in `boot`.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -92,7 +94,7 @@ impl RejectReason {
 /// Why an agent that connects is not the one that is registered for the node, if so.
 ///
 /// - `nonce`, `boot`: the agent's installation and the number of its start
-/// - `generation`: the generation that the agent follows
+/// - `generation`: the number of the spec that the agent follows
 /// - `known_generation`: the newest generation that this leader knows the node followed
 /// - `connected`: the node already has a stream
 pub fn find_reject_reason(
@@ -104,6 +106,7 @@ pub fn find_reject_reason(
     known_generation: u64,
     connected: bool,
 ) -> Option<RejectReason> {
+    // A decommissioned installation needs approval, and no earlier start than the approved one.
     if let Some(gone) = state
         .gone
         .get(node)
@@ -114,14 +117,16 @@ pub fn find_reject_reason(
         };
         return (approved_boot > boot).then_some(RejectReason::RolledBack);
     }
+
     let known = state.nodes.get(node)?;
     if known.nonce != nonce {
         return Some(RejectReason::Installation);
     }
     if connected {
-        // The inventory makes the later start win.
+        // Two starts of one agent overlap. The leader's inventory keeps the later one.
         return None;
     }
+
     // Generations only grow, so an agent that went back has lost state. What an earlier
     // installation followed does not count.
     let has_gone_back = known_generation > generation && known_generation > known.since.index;
@@ -236,16 +241,20 @@ impl AgentReport {
         if has_database != self.status.database_outage().is_none() {
             self.database_changed_at = now;
         }
+
+        // A Kong without its database is not ready, but that does not count as unhealthy.
         if has_database && !status.kong.is_healthy() {
             self.unhealthy_since.get_or_insert(now);
         } else {
             self.unhealthy_since = None;
         }
+
         self.former_kong_version = if status.kong.version.is_empty() {
             Some(self.kong_version().into())
         } else {
             None
         };
+
         if timeline_end(&status) != timeline_end(&self.status) {
             self.measured_at = now;
         }
@@ -287,6 +296,7 @@ impl<T: PartialEq> ReportInterner<T> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
+    /// The agent has given a recent sign of life.
     Live,
     /// Silent for [`SUSPECT_MS`].
     Suspect,
@@ -317,7 +327,7 @@ impl Fleet {
         match report {
             None if now.since(self.leader_since) < GRACE_MS => Liveness::Unknown,
             None => Liveness::Lost,
-            Some(r) => match now.since(r.last_seen) {
+            Some(report) => match now.since(report.last_seen) {
                 age if age < SUSPECT_MS => Liveness::Live,
                 age if age < LOST_MS => Liveness::Suspect,
                 _ => Liveness::Lost,
@@ -389,7 +399,8 @@ impl Fleet {
         report.map_or(self.leader_since, |report| report.last_seen)
     }
 
-    /// Until when the node may still work on its former task.
+    /// Until when the node may still write to Kong under its lease. Without a report, assume that
+    /// the former leader renewed the lease just before this one took over.
     pub fn busy_until(&self, node: &NodeId) -> Timestamp {
         let lease = self
             .reports

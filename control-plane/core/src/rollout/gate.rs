@@ -1,5 +1,12 @@
-//! The gate between two waves: the wave has to stay healthy for as long as the policy says, and a
-//! person may have to approve.
+//! Decides whether an operation may go on after a *wave*, a batch of nodes that change together.
+//!
+//! Once every node of the wave has a verdict, [`evaluate`] checks that
+//!
+//! 1. the verified nodes are still healthy, and still run what they proved,
+//! 2. the *bake* is over, the time for which the policy wants them to stay healthy, and
+//! 3. a person has approved the wave, if the policy asks for that.
+//!
+//! A person who *promotes* the wave skips all three.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +47,7 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
             failures,
             mut waits,
         } = assess_wave(round, step);
+        // A removal must succeed on every node, so it waits instead of failing one.
         if !failures.is_empty() && step.kind == StepKind::Enable {
             return WaveGate::Closed(Some(round.relapse_command(failures)));
         }
@@ -155,6 +163,7 @@ fn find_kong_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem
             format!("Kong on {node} was verified, but no longer runs"),
         )
     };
+
     let policy = &round.operation.policy;
     let limit_ms = if policy.bake_ms > 0 {
         UNREADY_MS
@@ -169,6 +178,7 @@ fn find_kong_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem
     })
 }
 
+/// Checks that the node's latest report still shows what it was verified with.
 fn find_plugin_problem(
     round: &PlanningRound<'_>,
     proof: &barrier::RequiredProof<'_>,
@@ -204,6 +214,7 @@ fn find_plugin_problem(
         code: Code::PROOF_LOST,
         message: format!("{node} is no longer in the state that was verified{cause}"),
         since: verified_at,
+        // With a bake, the node fails at once. Otherwise it has until its deadline to recover.
         is_fatal: policy.bake_ms > 0 || now.since(verified_at) > policy.node_deadline_ms,
     })
 }
@@ -211,31 +222,9 @@ fn find_plugin_problem(
 /// What a paused operation waits for, and what can be done.
 pub(crate) fn describe_pause(operation: &Operation, hold: &OperationPause) -> WaitingOn {
     let id = &operation.id;
-    let have_nodes_gone = operation.churn.is_some()
-        && operation
-            .current_step()
-            .is_some_and(|wave| !wave.has_verified_nodes());
     let (reason, message) = match &hold.cause {
-        PauseCause::Wave(wave) => {
-            let next = match wave {
-                _ if have_nodes_gone => {
-                    format!("the nodes of wave {wave} have gone; to start it again on others")
-                }
-                1 => "the first wave is done; to continue".to_owned(),
-                _ => format!("wave {wave} is done; to continue"),
-            };
-            let code = if *wave == 1 {
-                Code::CANARY_PAUSED
-            } else {
-                Code::WAVE_PAUSED
-            };
-            (
-                code,
-                format!(
-                    "{next}: kctl operation promote {id}; to undo it: kctl operation abort {id}"
-                ),
-            )
-        }
+        PauseCause::Wave(1) => (Code::CANARY_PAUSED, describe_wave_pause(operation, 1)),
+        PauseCause::Wave(wave) => (Code::WAVE_PAUSED, describe_wave_pause(operation, *wave)),
         PauseCause::Person { reason } => {
             let why = limits::format_reason(reason);
             (
@@ -246,13 +235,16 @@ pub(crate) fn describe_pause(operation: &Operation, hold: &OperationPause) -> Wa
         PauseCause::Step(kind) => (
             Code::STEP_DONE,
             format!(
-                "the removal stops after {kind}, as requested; to continue: kctl operation resume {id}; to undo it: kctl operation abort {id}"
+                "the removal stops after {kind}, as requested; to continue: \
+                 kctl operation resume {id}; to undo it: kctl operation abort {id}"
             ),
         ),
         PauseCause::Failure(failure) => (
             Code::FAILURE_PAUSED,
             format!(
-                "paused because of {} {}; fix the cause, then kctl operation retry {id} --failed-only; to give up: kctl operation abort {id}",
+                "paused because of {} {}; fix the cause, \
+                 then kctl operation retry {id} --failed-only; to give up: \
+                 kctl operation abort {id}",
                 failure.code, failure.message
             ),
         ),
@@ -263,4 +255,21 @@ pub(crate) fn describe_pause(operation: &Operation, hold: &OperationPause) -> Wa
         message,
         since: hold.since,
     }
+}
+
+fn describe_wave_pause(operation: &Operation, wave: u32) -> String {
+    // Ephemeral nodes may leave while the operation is paused.
+    let have_nodes_gone = operation.churn.is_some()
+        && operation
+            .current_step()
+            .is_some_and(|step| !step.has_verified_nodes());
+    let next = if have_nodes_gone {
+        format!("the nodes of wave {wave} have gone; to start it again on others")
+    } else if wave == 1 {
+        "the first wave is done; to continue".to_owned()
+    } else {
+        format!("wave {wave} is done; to continue")
+    };
+    let id = &operation.id;
+    format!("{next}: kctl operation promote {id}; to undo it: kctl operation abort {id}")
 }

@@ -29,8 +29,8 @@ pub(crate) fn format_reason(reason: &str) -> String {
     }
 }
 
-/// Why nothing new may begin in the operation's group, if so. A rescue also continues outside of
-/// maintenance windows.
+/// Why no step of this `kind` may begin in the operation's group, if so. A *rescue*, such as a
+/// rollback, ignores maintenance windows, but not a hold.
 pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
@@ -49,13 +49,15 @@ pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Opt
         );
         return waiting(Code::GROUP_HELD, message, hold.since);
     }
+
     let affects_clients = kind.reloads() || kind == StepKind::Detach;
     if !affects_clients || round.operation.purpose() == Purpose::Rescue {
         return None;
     }
     let opens_at = window::opens_at(&group.windows, round.now)?;
     let message = format!(
-        "outside the maintenance windows of group {name}; the next one opens at {opens_at}; to remove all windows: kctl group set {name} --no-windows"
+        "outside the maintenance windows of group {name}; the next one opens at {opens_at}; \
+         to remove all windows: kctl group set {name} --no-windows"
     );
     waiting(
         Code::WINDOW_CLOSED,
@@ -110,6 +112,7 @@ fn plan_forgetting_node(
     } else {
         prove_plugins_removed(grant, status)?
     };
+
     // The report must answer the current spec, which may name more plugins than an earlier one.
     if status.spec_hash != node_spec(state, node).hash() {
         return None;
@@ -149,14 +152,14 @@ pub(crate) fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
     })
 }
 
-/// The proof that a node which keeps its plugins may be forgotten.
+/// For a node that keeps its plugins: says why it may be forgotten, or `None` if it may not yet.
 fn prove_plugins_handed_over(grant: Grant, status: &NodeStatus) -> Option<String> {
-    let is_free =
+    let is_handed_over =
         status.observed_generation >= grant.index && find_need_for_agent(status).is_none();
-    is_free.then(|| "it keeps its plugins, and its agent no longer manages them".into())
+    is_handed_over.then(|| "it keeps its plugins, and its agent no longer manages them".into())
 }
 
-/// The proof that a node which removes its plugins under `grant` may be forgotten.
+/// The same for a node that removes its plugins under `grant`.
 fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
     if status.kong.state == KongState::Down {
         return Some("no Kong runs there; its files were left in place".into());

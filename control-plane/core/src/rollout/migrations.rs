@@ -23,6 +23,7 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
     let Some(status) = fleet.status(node) else {
         return false;
     };
+
     let loaded = status
         .plugins
         .iter()
@@ -85,10 +86,12 @@ fn has_no_other_release(
 
 /// Whether the release has migrations. A release that the catalogue has forgotten may have some.
 fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
-    state
-        .releases
-        .get(digest)
-        .is_none_or(|release| release.files.iter().any(|f| f.path.contains("migrations")))
+    state.releases.get(digest).is_none_or(|release| {
+        release
+            .files
+            .iter()
+            .any(|file| file.path.contains("migrations"))
+    })
 }
 
 /// Whether the node has loaded `wanted`, and no worker may run another release than `digest`.

@@ -15,7 +15,7 @@ use crate::state::operation::{OperationKind, Step, StepKind, Verdict};
 /// How long an operation waits for the first such Kong, which its supervisor may be restarting.
 const RESTART_MS: u64 = 5_000;
 
-/// Whether the step ends without the node that gave `answer`.
+/// Whether the step ends without the node whose agent reports `answer` about the plugin.
 pub(crate) fn is_deferred(
     round: &PlanningRound<'_>,
     step: &Step,
@@ -29,6 +29,7 @@ pub(crate) fn is_deferred(
     let Some(waiting) = &answer.waiting else {
         return false;
     };
+
     match (step.kind, &waiting.code) {
         (StepKind::Enable, Code::AWAITS_START) => {
             // Once the operation has gone on without one node, it waits for no further restart.
@@ -36,6 +37,7 @@ pub(crate) fn is_deferred(
             round.now.since(dispatched_at) > RESTART_MS
                 || entries.any(|(_, entry)| entry.verdict == Some(Verdict::Excused))
         }
+        // A rollback does not wait for a Kong that is down, nor for one that needs the new release.
         (StepKind::Restore | StepKind::Unstage, Code::AWAITS_START | Code::FIX_KEPT) => true,
         _ => false,
     }

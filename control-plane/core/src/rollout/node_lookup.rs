@@ -2,6 +2,8 @@
 //!
 //! State, step and reports are ordered by node id, so one walk along all three joins them. With
 //! thousands of nodes that costs a fraction of a lookup for each.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::cmp::Ordering;
 use std::collections::btree_map;
@@ -80,7 +82,7 @@ pub(crate) fn join_nodes<'a, I: Iterator<Item = (&'a NodeId, &'a NodeStep)>>(
     })
 }
 
-/// Finds nodes in one forward pass, so ask for them in order.
+/// Advances `rest` to `node`, and returns its value. It never goes back, so ask for nodes in order.
 fn seek<'a, V>(
     rest: &mut Peekable<btree_map::Iter<'a, NodeId, V>>,
     node: &NodeId,

@@ -1,6 +1,8 @@
-//! Reads facts from sentences that were stored below feature level 5, which has fields for them.
+//! Reads facts from sentences that older members stored. From feature level 5 on, the state has
+//! fields for these facts.
 //!
-//! These sentences are in released data, so nothing here follows a later change of wording.
+//! The stored sentences can no longer change, so do not adapt these parsers when a message is
+//! reworded.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;

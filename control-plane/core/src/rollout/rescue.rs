@@ -7,6 +7,8 @@
 //!   release, and each agent deletes the files as soon as it can;
 //! - excuses nodes that are held or unreachable;
 //! - does not count stuck nodes against the limits on parallel reloads.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
@@ -70,19 +72,21 @@ pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
     })
 }
 
+/// Why the rescue goes on without the node; `None` if it has to wait for it.
 fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Option<&'static str> {
     let is_held = round.state.is_held(node);
     match step.kind {
         StepKind::Unstage if is_held => Some("it is held, and deletes its staged files afterwards"),
-        // The undo of a removal restores configurations. A node without the plugin could not start
-        // with them.
+        // Without a previous release, this undoes a removal and so restores configurations. A node
+        // without the plugin could not start with them, so none is excused.
         _ if round.operation.previous.is_none() => None,
         StepKind::Stage | StepKind::Preflight | StepKind::Enable => {
             if is_held {
                 Some("it is held, and the other nodes must not wait with a harmful release")
             } else if is_unreachable(round, node) && !round.state.is_ephemeral(node) {
                 Some(
-                    "it cannot be reached, and the other nodes must not wait with a harmful release",
+                    "it cannot be reached, and the other nodes must not wait with a \
+                     harmful release",
                 )
             } else {
                 None

@@ -9,6 +9,8 @@
 //! *Stage* puts the files on a node; *unstage* and *purge* delete them. *Detach* deletes the
 //! plugin's configurations in Kong, and *attach* re-creates them. The other steps after the
 //! preflight reload Kong.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeSet;
 
@@ -105,18 +107,17 @@ pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<St
     // A removal that started over names a node in several waves, but restores it only once.
     let mut seen_nodes = BTreeSet::new();
     let mut waves: Vec<Vec<NodeId>> = Vec::new();
-    for step in operation
+    let disable_steps = operation
         .steps
         .iter()
-        .rev()
-        .filter(|step| step.kind == StepKind::Disable)
-    {
-        let dropped = step
+        .filter(|step| step.kind == StepKind::Disable);
+    for step in disable_steps.rev() {
+        let disabled_nodes = step
             .nodes
             .iter()
             .filter(|(_, entry)| entry.grant.is_some())
             .map(|(node, _)| node.clone());
-        let (with_admin_api, without_admin_api): (Vec<_>, Vec<_>) = dropped
+        let (with_admin_api, without_admin_api): (Vec<_>, Vec<_>) = disabled_nodes
             .filter(|node| seen_nodes.insert(node.clone()))
             .partition(|node| has_admin_api(&state.nodes, node));
         waves.extend(
@@ -125,6 +126,7 @@ pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<St
                 .filter(|nodes| !nodes.is_empty()),
         );
     }
+    // The sort is stable, so it only moves the waves with an Admin API to the end.
     waves.sort_by_key(|nodes| nodes.iter().any(|node| has_admin_api(&state.nodes, node)));
 
     let mut steps: Vec<_> = (1..)
@@ -154,6 +156,8 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
         .iter()
         .map(|step| Step::new(step.kind, step.wave, step.nodes.keys().cloned()));
     let mut steps: Vec<_> = fresh_steps.collect();
+
+    // In the interrupted step, copy the entries of the nodes that do not start over.
     if let Some(first) = steps.first_mut()
         && let Some(interrupted) = remaining_steps.first()
     {
@@ -241,6 +245,7 @@ mod tests {
 
     #[test]
     fn no_wave_mixes_nodes_with_and_without_an_admin_api() {
+        // n0, n2 and n4 have an Admin API.
         let mut state = ClusterState::default();
         let nodes: Vec<_> = (0..5)
             .map(|n| NodeId::parse(&format!("n{n}")).unwrap())
@@ -266,6 +271,7 @@ mod tests {
                 })
                 .collect()
         };
+
         let all = ["100%".to_owned()];
         assert_eq!(
             waves(remove(&state, &nodes, &all).unwrap(), StepKind::Disable),
@@ -275,6 +281,8 @@ mod tests {
             waves(install(&state, &nodes, &all).unwrap(), StepKind::Enable),
             ["n1 n3", "n0 n2 n4"]
         );
+
+        // The second wave would have n4 and n1, so it is split.
         let few = ["2".to_owned(), "4".to_owned()];
         assert_eq!(
             waves(remove(&state, &nodes, &few).unwrap(), StepKind::Disable),

@@ -159,6 +159,7 @@ fn find_obstacle(
         operation,
         ..
     } = *round;
+
     if !fleet.can_write_configs(node, now) && fleet.liveness(node, now) != Liveness::Unknown {
         // A database has the entities without this node, and an ephemeral node may have gone.
         let is_needed = group.configs.in_files && !state.is_ephemeral(node);
@@ -167,6 +168,7 @@ fn find_obstacle(
         );
         return is_needed.then(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
     }
+
     let Some(report) = report.filter(|report| report.is_done()) else {
         let reported_wait = report.and_then(|report| report.waiting.clone());
         let message = format!("{node} has not finished with the configurations");
@@ -188,6 +190,7 @@ fn find_obstacle(
 
     // If the node had to write anything, the workers need time to get it.
     let node_time = report.healed.as_ref()?.at;
+    // The time of that write is on the node's clock.
     let written_at = NodeTraffic::of(fleet, node)
         .map_or(node_time, |traffic| traffic.uncapped_leader_time(node_time));
     check_group_propagation(round, written_at)

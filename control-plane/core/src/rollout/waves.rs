@@ -67,7 +67,8 @@ pub fn check(waves: &[String]) -> Result<(), Fault> {
         }
         if number < *previous {
             let message = format!(
-                "wave {wave} is lower than the one before; waves are cumulative, so each must reach more nodes"
+                "wave {wave} is lower than the one before; waves are cumulative, \
+                 so each must reach more nodes"
             );
             return Err(Fault::new(Code::INVALID_ROLLOUT, message)
                 .hint("give rising numbers, e.g. --waves 20%,50%,100%"));

@@ -166,9 +166,15 @@ fn suggest_node_token(group: &GroupName) -> SuggestedCommand {
 fn used_up(uses: u32) -> Fault {
     Fault::new(
         Code::TOKEN_USED,
-        format!("the token was used {} already, its limit", plural::count(uses, "time")),
+        format!(
+            "the token was used {} already, its limit",
+            plural::count(uses, "time")
+        ),
     )
-    .hint("create another one; for nodes: kctl node token create; for members: kctl cluster token create")
+    .hint(
+        "create another one; for nodes: kctl node token create; for members: \
+           kctl cluster token create",
+    )
 }
 
 /// The error of a cluster without encryption for a request about credentials.

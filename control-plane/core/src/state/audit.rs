@@ -94,6 +94,7 @@ impl Audit {
         }
     }
 
+    /// Chains a record to the log. Its hash covers that of the record before it.
     pub(super) fn append(&mut self, at: LogStamp, who: &str, draft: AuditDraft) {
         self.count += 1;
         let mut record = Record {
@@ -108,6 +109,7 @@ impl Audit {
             request_id: draft.request_id,
             detail: self.intern_detail(draft.detail.into()),
             previous: self.head,
+            // A placeholder until the record is complete.
             hash: GENESIS,
         };
         record.hash = record.compute_hash();
@@ -129,7 +131,7 @@ fn operation_subject(operation: &OperationId) -> Subject {
 pub(super) fn join_with_commas<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items
         .into_iter()
-        .map(|i| i.to_string())
+        .map(|item| item.to_string())
         .collect::<Vec<_>>()
         .join(", ")
 }
@@ -140,10 +142,10 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
     let Command::StartBatch { operations } = command else {
         return draft_record(state, command).into_iter().collect();
     };
-    let new = operations
+    let new_operations = operations
         .iter()
         .filter(|operation| !state.requests.contains_key(&operation.request_id));
-    new.map(describe_start).collect()
+    new_operations.map(describe_start).collect()
 }
 
 /// Whether a command changes nothing outside of `group`. Releases belong to no group, and count
@@ -174,6 +176,8 @@ fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
         return None;
     }
     let mut draft = describe_command(command, state.feature_level);
+
+    // Most commands name only their operation, so add its plugin and group.
     let operation = state.operations.get(draft.subject.operation.as_str());
     if let Some(operation) = operation
         && draft.subject.plugin.is_empty()
@@ -263,7 +267,9 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
                 .get(group)
                 .map(|group| group.configs.revisions.as_slice())
                 .unwrap_or_default();
-            revisions.iter().any(|r| r.request == revision.request)
+            revisions
+                .iter()
+                .any(|known| known.request == revision.request)
         }
         Command::AdmitMember { id, .. } => state.members.contains_key(id),
         Command::DismissMember { id, .. } => state
@@ -357,6 +363,7 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             summary,
             ..
         } => {
+            // Members below level 4 write no colon, and the hash covers this text.
             let colon = if level < Level::FOUR || summary.is_empty() {
                 ""
             } else {

@@ -5,6 +5,8 @@
 //!
 //! The operations of one command start in one log entry, `StartBatch`. They are each other's
 //! *siblings*.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -68,8 +70,8 @@ pub(super) fn start(
     Ok(events)
 }
 
-/// The plugins that the batch enables in the same waves as that of `operation`. Only those can
-/// change a shared module with it.
+/// Finds the plugins of the batch that have the same waves as `operation`. Each node loads them in
+/// one reload, so only they can change a shared Lua module together.
 fn find_companions(
     state: &ClusterState,
     operation: &Operation,
@@ -132,6 +134,7 @@ pub fn rolled_back_sibling<'a>(
 }
 
 /// Another operation of the same batch that can no longer roll back. Then this one cannot either.
+// RENAME: find_irreversible_sibling
 pub fn sibling_past_return<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,
@@ -197,6 +200,7 @@ pub(super) fn ensure_no_sibling_rolls_back(
 ///
 /// # Errors
 /// `PAST_POINT_OF_NO_RETURN` when another operation of the batch can no longer roll back.
+// RENAME: ensure_batch_can_roll_back
 pub(super) fn check_may_roll_back(
     state: &ClusterState,
     operation: &Operation,

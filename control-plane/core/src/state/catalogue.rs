@@ -39,8 +39,8 @@ pub fn ensure_same_content(
             ),
         )
         .hint(
-            "a version never changes its content: raise VERSION in handler.lua or the version of the rockspec, or name \
-             another with --as-version",
+            "a version never changes its content: raise VERSION in handler.lua or the version of \
+             the rockspec, or name another with --as-version",
         )),
     }
 }
@@ -95,6 +95,7 @@ pub fn ensure_no_conflict(
         .flat_map(|group| &group.plugins)
         .filter(|(name, _)| *name != plugin);
     for (other, record) in others {
+        // While the other plugin is being upgraded, nodes may run either of its releases.
         let incoming = state
             .running_operation(record)
             .map(|operation| operation.release);
@@ -104,19 +105,20 @@ pub fn ensure_no_conflict(
             record.release
         };
 
-        for other_release in installed
+        let other_releases = installed
             .into_iter()
             .chain(incoming)
-            .filter_map(|digest| state.releases.get(&digest))
-        {
+            .filter_map(|digest| state.releases.get(&digest));
+        for other_release in other_releases {
             if let Some(path) = find_conflict(release, other_release) {
                 let message = format!(
                     "the module {path} of {plugin} conflicts with {other} {}",
                     other_release.version
                 );
                 return Err(Rejection::new(Code::MODULE_CONFLICT, message).hint(format!(
-                    "plugins that share a module change it together: install releases of {plugin} and {other} with the same \
-                     module in one command, on the same nodes. That needs feature level 4"
+                    "plugins that share a module change it together: \
+                     install releases of {plugin} and {other} with the same module in one \
+                     command, on the same nodes. That needs feature level 4"
                 )));
             }
         }
@@ -172,12 +174,13 @@ pub(super) fn register_release(
         version: release.version.clone(),
         digest: release.digest.to_string(),
     };
+
     // Below level 3, a new signature may displace a known one. Old logs must replay that way.
     let keeps_known_signatures = state.feature_level >= Level::THREE;
     let mut signatures = release.signatures.clone();
-    signatures.retain(|signature| {
-        !keeps_known_signatures || has_room_for_signature(state, &release, signature)
-    });
+    if keeps_known_signatures {
+        signatures.retain(|signature| has_room_for_signature(state, &release, signature));
+    }
 
     // The same bytes under another version keep the first version: a release is its content.
     let known = state.releases.entry(release.digest).or_insert(Release {
@@ -197,8 +200,10 @@ pub(super) fn register_release(
     Ok(vec![event])
 }
 
-/// Whether the release takes one more signature. Operators of every group can add some, so none
-/// replaces another, and there is always room for the first one of a key that a group accepts.
+/// Whether the release takes one more signature.
+///
+/// Operators of every group can add signatures, so a new one never replaces a known one. Beyond the
+/// limit, there is room only for the first signature by a key that some group accepts.
 fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature: &str) -> bool {
     let Some(known) = state
         .releases

@@ -1,4 +1,4 @@
-//! Keeps operations meaningful while ephemeral nodes come and go.
+//! Adjusts running operations when *ephemeral* nodes, such as pods, come and go (*churn*).
 //!
 //! A node that has gone proves nothing: the new release may have killed it. So
 //!
@@ -6,6 +6,8 @@
 //! - it counts as *vanished* if it ended unexpectedly after it was told to load the release,
 //! - a wave that becomes empty takes a node from a later wave, and
 //! - an install passes no barrier on the reports of nodes that no longer exist.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::sync::Arc;
 
@@ -40,6 +42,7 @@ pub(super) fn record_departure(
         maintenance::remove_from_open_steps(operation, at, node, |_| true);
         operation.interventions.excused.remove(node);
 
+        // Only finished steps can still name the node now.
         let is_in_finished_step = operation.is_in_any_step(node);
         let churn = operation.churn.get_or_insert_default();
         if is_in_finished_step {
@@ -125,8 +128,9 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
 
         // A wave takes one node away from a later wave.
         let next = waves.find_map(|wave| {
-            let next = wave.open_nodes().next()?.0.clone();
-            wave.nodes.remove_entry(&next)
+            let (node, _) = wave.open_nodes().next()?;
+            let node = node.clone();
+            wave.nodes.remove_entry(&node)
         });
         if let Some((node, entry)) = next {
             current.nodes.insert(node, entry);
@@ -148,12 +152,13 @@ fn has_empty_step(operation: &Operation) -> bool {
     let Some(step) = operation.current_step() else {
         return false;
     };
-    matches!(
+    let is_install_step = matches!(
         step.kind,
         StepKind::Stage | StepKind::Preflight | StepKind::Enable
-    ) && step
-        .entries()
-        .all(|(_, entry)| entry.verdict == Some(Verdict::Excused))
+    );
+    let mut entries = step.entries();
+    is_install_step
+        && entries.all(|(_, entry)| entry.verdict == Some(Verdict::Excused))
         && !Mutant::EmptyWavePasses.is_planted()
 }
 
@@ -175,7 +180,8 @@ fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &No
 }
 
 /// Records the silent nodes that a successful operation has not reached. A node that may still
-/// serve is excused, which makes the result partial. An absent one is only named.
+/// serve is excused, which makes the result partial. An *absent* one, which has probably ended, is
+/// only named.
 pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get_mut(id) else {
         return;
@@ -198,39 +204,31 @@ pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &Operati
         if !is_missed || Mutant::SilentNodeUnnamed.is_planted() {
             continue;
         }
-        if record
+
+        let is_absent = record
             .ephemeral
             .as_ref()
-            .is_some_and(|ephemeral| ephemeral.is_absent)
-        {
-            operation
-                .churn
-                .get_or_insert_default()
-                .absent
-                .insert(node.clone());
-            continue;
-        }
-
-        let reason = format!("silent since {since}; its Kong may still run");
-        operation.interventions.excused.insert(
-            node.clone(),
-            Excuse {
-                reason,
+            .is_some_and(|ephemeral| ephemeral.is_absent);
+        let churn = operation.churn.get_or_insert_default();
+        if is_absent {
+            churn.absent.insert(node.clone());
+        } else {
+            churn.departed.remove(node);
+            let excuse = Excuse {
+                reason: format!("silent since {since}; its Kong may still run"),
                 at: at.proposed_at,
-            },
-        );
-        operation
-            .churn
-            .get_or_insert_default()
-            .departed
-            .remove(node);
-        if let Some(step) = operation
-            .steps
-            .iter_mut()
-            .rfind(|step| step.kind == last_step_kind)
-        {
-            step.nodes.insert(node.clone(), Arc::default());
-            step.excuse(node, at.proposed_at);
+            };
+            record_excuse(operation, last_step_kind, node, excuse);
         }
     }
+}
+
+/// Excuses a node that left the steps when it fell silent. It gets an entry in the last step of
+/// `kind` again, because the entries decide whether the result is partial.
+fn record_excuse(operation: &mut Operation, kind: StepKind, node: &NodeId, excuse: Excuse) {
+    if let Some(step) = operation.steps.iter_mut().rfind(|step| step.kind == kind) {
+        step.nodes.insert(node.clone(), Arc::default());
+        step.excuse(node, excuse.at);
+    }
+    operation.interventions.excused.insert(node.clone(), excuse);
 }

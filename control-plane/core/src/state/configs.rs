@@ -6,8 +6,13 @@
 //! The state holds no value of any configuration. A revision names an artifact, in which the whole
 //! set is sealed.
 //!
-//! Agents leave the configurations of a plugin alone while it [is suspended](is_suspended). An
-//! answer counts only if it left out exactly the plugins that are suspended now.
+//! The applier works under a *grant*, the log position of its task. A command's `answer` is the
+//! grant that the applier's report quoted, and must be the present one.
+//!
+//! Agents leave the configurations of a plugin alone while it [is suspended](is_suspended). A
+//! report counts only if it left out (`except`) exactly the plugins that are suspended now.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 mod operations;
 
@@ -117,6 +122,7 @@ pub(super) fn assign(
         let message = format!("node {node} cannot write the configurations of group {group}");
         return Err(outdated(message));
     };
+
     record.configs.applier = Some((node.clone(), at.grant()));
     state.generation = at.index;
     Ok(vec![Event::ConfigApplierAssigned {

@@ -4,6 +4,9 @@
 //!
 //! An entity may be deleted only after its id is recorded. It is recorded only after a majority of
 //! members stores the whole entity; the record has its digest.
+//!
+//! The applier works under a *grant*, the log position of its present task. Its reports quote the
+//! grant, so a new grant makes all earlier scans void.
 
 use std::collections::BTreeMap;
 
@@ -31,21 +34,21 @@ pub(super) fn assign_applier(
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(id)?;
+    let needs_applier = operation.entity_work().is_some() && !operation.phase.has_ended();
     // The leader may have decided before it learned that the former applier works again.
-    let is_valid = operation.entity_work().is_some()
-        && operation.applier.as_ref().map(|applier| applier.grant) == replaces
-        && !operation.phase.has_ended()
-        && state
-            .nodes
-            .get(&node)
-            .is_some_and(|record| record.group == operation.group && record.facts.has_admin_api);
-    if !is_valid {
+    let is_decision_current = operation.applier.as_ref().map(|applier| applier.grant) == replaces;
+    let is_eligible = state
+        .nodes
+        .get(&node)
+        .is_some_and(|record| record.group == operation.group && record.facts.has_admin_api);
+    if !needs_applier || !is_decision_current || !is_eligible {
         return Err(outdated(format!(
             "node {node} cannot work on entities for operation {id}"
         )));
     }
 
     if let Some(operation) = state.operations.get_mut(id) {
+        // Remember the former appliers: an attach step waits until they have stopped.
         let mut replaced = BTreeMap::new();
         if let Some(former) = operation.applier.take() {
             replaced = former.replaced;
@@ -165,6 +168,7 @@ pub(super) fn conclude_attach(
     if !is_valid {
         return Err(outdated(format!("operation {id} is not at an attach step")));
     }
+
     let count = refused.len();
     let operation = operation_mut(state, id)?;
     operation.refused = refused;

@@ -11,6 +11,8 @@
 //!
 //! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow
 //! with every pod, and pods would push the changes of people out of the audit log.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +30,7 @@ use super::rejections::outdated;
 pub use super::stored::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use crate::desired::node_spec;
 
+/// Applies the command `ChangeEphemeral`.
 pub(super) fn change(
     state: &mut ClusterState,
     at: LogStamp,
@@ -61,26 +64,33 @@ pub(super) fn change(
         }
         EphemeralChange::Forget { start, cause } => {
             check_start(state, &node, &start)?;
-            churn::record_departure(state, at, &node, cause);
-            // A decommission must hold even if the node returns, so only that leaves a tombstone.
-            if state
-                .nodes
-                .get(&node)
-                .is_some_and(|record| record.leaving.is_some())
-            {
-                maintenance::remove_with_tombstone(state, at, &node);
-            } else {
-                maintenance::erase_record(state, &node);
-                state.approved.remove(&node);
-                for group in state.groups.values_mut() {
-                    group.configs.healed.remove(&node);
-                }
-            }
+            forget(state, at, &node, cause);
         }
     }
 
     state.generation = at.index;
     Ok(vec![event])
+}
+
+/// Removes a node that has gone from its operations and from the state.
+fn forget(state: &mut ClusterState, at: LogStamp, node: &NodeId, cause: Departure) {
+    churn::record_departure(state, at, node, cause);
+
+    // A decommission must hold even if the node returns, so only that leaves a tombstone.
+    let is_decommissioned = state
+        .nodes
+        .get(node)
+        .is_some_and(|record| record.leaving.is_some());
+    if is_decommissioned {
+        maintenance::remove_with_tombstone(state, at, node);
+        return;
+    }
+
+    maintenance::erase_record(state, node);
+    state.approved.remove(node);
+    for group in state.groups.values_mut() {
+        group.configs.healed.remove(node);
+    }
 }
 
 /// Rejects a decision about a node whose agent has started again since, or was replaced.
@@ -101,6 +111,8 @@ fn check_start(state: &ClusterState, node: &NodeId, start: &AgentStart) -> Resul
     )))
 }
 
+/// Checks that the agent may take the name. `replaces` identifies the record that the leader saw
+/// under this name.
 fn check_arrival(
     state: &ClusterState,
     node: &NodeId,
@@ -123,6 +135,7 @@ fn check_arrival(
     registration::check_group(node, known, &agent.group)
 }
 
+/// Replaces the node's record, adds the node to running operations, and notes its leftovers.
 fn arrive(
     state: &mut ClusterState,
     at: LogStamp,
@@ -136,7 +149,9 @@ fn arrive(
         forget_after_ms,
         plugins,
     } = agent;
+
     churn::record_departure(state, at, node, Departure::Replaced);
+    // The nonce identifies an installation of the agent.
     let former =
         maintenance::erase_record(state, node).filter(|former| former.nonce == start.nonce);
 
@@ -199,8 +214,8 @@ fn is_being_removed(
     })
 }
 
-/// An excerpt of the state in which the agent is registered, to compute the plugins of a node that
-/// cannot register or does not want to.
+/// Lets the agent arrive in a partial copy of the state. That gives the plugins of a node that is
+/// not registered.
 pub(crate) fn simulate_arrival(
     state: &ClusterState,
     node: &NodeId,

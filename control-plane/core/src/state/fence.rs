@@ -4,6 +4,9 @@
 //! found none at two points: before nodes without an Admin API drop the plugin (the *Admin API
 //! fence*), and before files are deleted (the *unload barrier*).
 //!
+//! One node, the *applier*, scans. It gets a new *grant* (a log position) whenever a wave has
+//! dropped the plugin, so a scan is fresh if its report quotes the present grant.
+//!
 //! The leader decides on reported scans. `apply` checks the decision again, because the state may
 //! have changed since.
 
@@ -25,9 +28,11 @@ pub fn required_scan(state: &ClusterState, operation: &Operation, from: usize) -
     if operation.steps[from].kind != StepKind::Disable {
         return None;
     }
-    if next.kind != StepKind::Purge && has_node_with_admin_api(&state.nodes, next) {
+    let is_unload_barrier = next.kind == StepKind::Purge;
+    if !is_unload_barrier && has_node_with_admin_api(&state.nodes, next) {
         return None;
     }
+
     let applier_grant = operation.applier.as_ref().map(|applier| applier.grant);
     Some(applier_grant.unwrap_or_default())
 }

@@ -52,12 +52,13 @@ fn check_database(state: &ClusterState, group: &GroupName) -> Result<(), Fault> 
         return Ok(());
     };
     let message = format!(
-        "node {first} of group {group} and node {other} of group {} use the same database, so both get the same \
-         configuration",
+        "node {first} of group {group} and node {other} of group {} use the same database, \
+         so both get the same configuration",
         other_record.group
     );
     let hint = format!(
-        "put them in one group; if they share it on purpose: kctl group set {group} --shared-database"
+        "put them in one group; if they share it on purpose: \
+         kctl group set {group} --shared-database"
     );
     Err(Fault::new(Code::WRONG_GROUPING, message).hint(hint))
 }
@@ -78,7 +79,8 @@ fn check_node_count(state: &ClusterState, group: &GroupName) -> Result<(), Fault
     let are = plural::verb(expected, "are");
     let message = format!("group {group} has {nodes}, but {expected} {are} expected");
     let hint = format!(
-        "find the difference: kctl node list; or change the number: kctl group set {group} --expect-nodes {actual}"
+        "find the difference: kctl node list; or change the number: \
+         kctl group set {group} --expect-nodes {actual}"
     );
     Err(Fault::new(Code::UNEXPECTED_NODES, message).hint(hint))
 }

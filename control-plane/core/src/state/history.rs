@@ -86,5 +86,5 @@ pub fn last_removal_with_entities<'a>(
         .history
         .get(plugin)?
         .last()
-        .filter(|r| r.is_removal() && !r.entities.is_empty())
+        .filter(|revision| revision.is_removal() && !revision.entities.is_empty())
 }

@@ -128,6 +128,7 @@ pub(super) fn pause_by_policy(
     failed_node: Option<NodeId>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
+    // The leader decided on an earlier state, so check that the cause still holds.
     let is_justified = operation.phase == Phase::Progressing
         && match &cause {
             PauseCause::Wave(_) | PauseCause::Step(_) => {
@@ -139,6 +140,7 @@ pub(super) fn pause_by_policy(
     if !is_justified {
         return Err(outdated(format!("operation {id} has no reason to pause")));
     }
+
     let reason = match &cause {
         // Below feature level 5, `rollout::older_releases::is_pause_for` needs this format.
         PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
@@ -160,6 +162,7 @@ pub(super) fn pause_by_policy(
         reason,
         failure,
     };
+
     let operation = operation_mut(state, id)?;
     mark_paused(operation, at, cause);
     operation.interventions.notes.push(note);

@@ -16,12 +16,7 @@ pub struct Violation {
 /// All invariants that `state` violates.
 pub fn check(state: &ClusterState) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut fail = |law, detail: String| {
-        violations.push(Violation {
-            invariant: law,
-            detail,
-        })
-    };
+    let mut fail = |invariant, detail: String| violations.push(Violation { invariant, detail });
     check_plugins(state, &mut fail);
 
     for operation in state.live_operations() {
@@ -122,6 +117,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
     if interventions.aborted && operation.phase != Phase::RollingBack {
         fail("aborted-goes-back", operation.id.to_string());
     }
+
     for step in operation.open_steps() {
         if let Some((node, _)) = step
             .open_nodes()
@@ -133,6 +129,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
             );
         }
     }
+
     for step in operation
         .steps
         .iter()
@@ -148,8 +145,8 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
     }
 }
 
-/// While a removal has not passed its detach barrier, and while entities are being re-created, no
-/// node's spec shows the plugin below `Enabled`.
+/// Every node's spec enables the plugin while Kong may have configurations of it: until a removal
+/// has deleted them (*detach*), and while they are being re-created (*attach*).
 fn check_specs(
     state: &ClusterState,
     operation: &Operation,
@@ -162,9 +159,11 @@ fn check_specs(
     let is_attaching = operation
         .current_step()
         .is_some_and(|step| step.kind == StepKind::Attach);
-    if !is_attaching && (operation.kind != OperationKind::Remove || is_detached) {
+    let is_detaching = operation.kind == OperationKind::Remove && !is_detached;
+    if !is_attaching && !is_detaching {
         return;
     }
+
     let excused = &operation.interventions.excused;
     for (node, _) in state.staying_nodes_of(&operation.group) {
         if !operation.target.includes(node) || (is_attaching && excused.contains_key(node)) {

@@ -6,6 +6,9 @@
 //!
 //! Until then, a person can still configure the plugin through such a node. That breaks the nodes
 //! without the plugin, so two nodes keep searching Kong's configuration for it.
+//!
+//! `Group::leftovers` maps each such plugin to its nodes, each with a *grant*: the log position
+//! that tells the node's agent to remove the plugin, and that its report must quote.
 
 use std::collections::BTreeSet;
 
@@ -76,10 +79,12 @@ pub(crate) fn scan_task(
     group: &Group,
     node: &NodeId,
 ) -> Option<EntityTask> {
+    // A node has only one task, so take the first leftover that the group has not installed again.
     let (plugin, excused) = group
         .leftovers
         .iter()
         .find(|(plugin, _)| !group.plugins.contains_key(*plugin))?;
+
     let admin_nodes = || {
         state
             .staying_nodes_of(name)
@@ -89,13 +94,11 @@ pub(crate) fn scan_task(
     let preferred = admin_nodes().filter(|id| !excused.contains_key(*id));
     let fallback = admin_nodes().filter(|id| excused.contains_key(*id));
     // This runs for every node of the group, so it must not walk further than the last scanner.
-    if !preferred
-        .chain(fallback)
-        .take(SCANNERS)
-        .any(|id| id == node)
-    {
+    let mut scanners = preferred.chain(fallback).take(SCANNERS);
+    if !scanners.any(|id| id == node) {
         return None;
     }
+
     Some(EntityTask {
         grant: excused.values().copied().max()?,
         operation: OperationId::default(),
@@ -140,6 +143,7 @@ pub(super) fn forget(
             "{plugin} is not a leftover on node {node}"
         )));
     };
+
     nodes.remove(node);
     if nodes.is_empty()
         && let Some(group) = state.groups.get_mut(group)

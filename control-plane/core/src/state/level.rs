@@ -55,6 +55,7 @@ impl Command {
     /// The lowest level whose members decode the whole command. Every variant is named, so that a
     /// new one needs a decision.
     pub fn level(&self) -> Level {
+        // The first match wins: a command that uses a newer field comes before its plain form.
         match self {
             Self::RegisterRelease { release }
                 if !release.libraries.is_empty() || !release.runtime().is_lua() =>
@@ -123,6 +124,7 @@ impl Command {
     }
 }
 
+/// The level that introduced the newest option which the operation uses.
 fn level_of_operation(operation: &Operation) -> Level {
     let policy = &operation.policy;
     let is_watched_removal = operation.kind == OperationKind::Remove && policy.is_watched();
@@ -165,6 +167,7 @@ fn level_of_group_change(change: &GroupChange) -> Level {
     }
 }
 
+/// Records that all members support `level`. The level never falls.
 pub(super) fn raise(state: &mut ClusterState, level: Level) -> Result<Vec<Event>, Rejection> {
     if level <= state.feature_level {
         let message = format!(

@@ -3,6 +3,8 @@
 //! [`start`] validates an operation, fits its steps to the group's present nodes, and locks its
 //! plugin. [`end`] records the result in the group, releases the lock, and trims what the state
 //! keeps of old operations. Everything in between is in [`super::progress`].
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +47,7 @@ pub(super) fn start(
         };
     }
 
+    // Only an operation among ephemeral nodes tracks which nodes come and go.
     let has_ephemeral = state
         .nodes_of(&operation.group)
         .any(|(_, node)| node.ephemeral.is_some());
@@ -242,8 +245,9 @@ fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result
     Ok(())
 }
 
-/// Whether an attach step is allowed. It must be the last step, re-create exactly the entities that
-/// the newest removal of the plugin saved, and all nodes of the group must have the plugin by then.
+/// Whether the operation may re-create plugin configurations (*attach*), as the undo of a removal
+/// does. That must be the last step, re-create exactly what the newest removal of the plugin saved,
+/// and all nodes of the group must have the plugin by then.
 fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     let Some(attach_index) = operation
         .steps
@@ -252,6 +256,7 @@ fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     else {
         return operation.entities.is_empty() && operation.saved.is_empty();
     };
+
     let is_last_step = attach_index + 1 == operation.steps.len();
     let covers_group = state
         .staying_nodes_of(&operation.group)
@@ -330,6 +335,7 @@ fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
         release.retained = true;
     }
 
+    // The group loses the plugin with a successful removal, or with a failed first install.
     let is_plugin_gone = match operation.kind {
         OperationKind::Remove => succeeded,
         OperationKind::Install | OperationKind::Upgrade => {
@@ -346,6 +352,7 @@ fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
 
     if is_plugin_gone {
         group.plugins.remove(&operation.plugin);
+        // No step has waited for the leaving nodes, so they may still have the plugin.
         let leaving = if Mutant::LeaverKeepsRemoved.is_planted() {
             Vec::new()
         } else {

@@ -1,21 +1,29 @@
 //! Changes that people make to nodes and groups: hold, decommission and readmit nodes, set windows
 //! and other limits.
 //!
-//! **Leaving.** The node's spec lists every plugin for removal, under a separate grant. The planner
-//! deletes the node once its agent has reported under that grant that no plugin is left or that
-//! Kong is down, and the agent has not restarted since. The node takes part in no barrier; plugins
-//! that are removed elsewhere meanwhile stay in its spec as leftovers. A node that keeps its
-//! plugins gets a spec that names none, and is deleted once its agent has accepted that. The state
-//! remembers the installation (nonce), so that the node cannot return without approval.
+//! # Leaving
 //!
-//! **Readmitting.** The leader rejects an agent of another installation, of a decommissioned node,
-//! or with an older state than the verified one. `Readmit` accepts such an agent, unless a newer
-//! one was accepted since that decision (`Readmit.since`). Verdicts from before (`Node.since`) no
-//! longer count.
+//! 1. A person decommissions the node. From then on, no operation waits for it.
+//! 2. Its spec lists every plugin for removal, also those that the group removes meanwhile. If the
+//!    node keeps its plugins, the spec names none.
+//! 3. Its agent reports that it has followed this spec, or that Kong is down.
+//! 4. The leader proposes `Forget`, which deletes the node unless the agent has restarted since. A
+//!    *tombstone* remains, so that the node cannot return without approval.
+//!
+//! # Readmitting
+//!
+//! An agent names its *installation* by a random `nonce`, and numbers its starts in `boot`. The
+//! leader rejects an agent of another installation, of a decommissioned node, or with an older
+//! state than the verified one. `Readmit` accepts such an agent, unless a newer one was accepted
+//! since that decision. What the node proved before (`Node.since`) no longer counts.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
@@ -24,7 +32,7 @@ use kctl_shared::spec::Grant;
 
 use super::command::{Event, LogStamp, Rejection};
 use super::entities;
-use super::model::{ClusterState, Decommissioning, Hold, Node, NodeTombstone};
+use super::model::{ClusterState, Decommissioning, Group, Hold, Node, NodeTombstone, Release};
 use super::operation::{NodeStep, Operation, Phase, Verdict};
 use super::rejections::{outdated, unknown_group};
 use super::step_nodes;
@@ -86,6 +94,7 @@ pub(super) fn is_already_applied_to_group(
     })
 }
 
+/// Applies the command `ChangeNode`.
 pub(super) fn change_node(
     state: &mut ClusterState,
     at: LogStamp,
@@ -110,6 +119,7 @@ pub(super) fn change_node(
             });
         }
         NodeChange::Unhold => node_mut(state, &node)?.hold = None,
+        // An agent tries again whatever failed before, once it gets a new grant (log position).
         NodeChange::Reconcile => node_mut(state, &node)?.anew = Some(at.grant()),
         NodeChange::Decommission { attested } => decommission(state, at, &node, attested, reason)?,
         NodeChange::LeaveWithPlugins => {
@@ -129,18 +139,7 @@ pub(super) fn change_node(
             record.anew = Some(at.grant());
         }
         NodeChange::Forget { answer, .. } => {
-            let record = state.nodes.get(&node);
-            let expected_answer = record
-                .and_then(|record| Some((record.boot, record.leaving_grant()?)))
-                .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
-            // After a later start it is unknown whether the agent still has the disk that was
-            // empty.
-            if answer.is_some_and(|answer| answer != expected_answer) {
-                let message = format!(
-                    "node {node} got a new grant, or its agent has started again, since it reported this"
-                );
-                return Err(outdated(message));
-            }
+            ensure_proof_is_current(state, &node, answer)?;
             remove_with_tombstone(state, at, &node);
         }
         NodeChange::Readmit { nonce, boot, since } => {
@@ -158,6 +157,29 @@ pub(super) fn change_node(
     Ok(vec![event])
 }
 
+/// Checks the report on which the leader forgets a leaving node. `answer` has the number of the
+/// agent start that sent it, and the grant that it quoted; older logs have none.
+fn ensure_proof_is_current(
+    state: &ClusterState,
+    node: &NodeId,
+    answer: Option<(u64, Grant)>,
+) -> Result<(), Rejection> {
+    let record = state.nodes.get(node);
+    let expected_answer = record
+        .and_then(|record| Some((record.boot, record.leaving_grant()?)))
+        .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
+    // After a later start it is unknown whether the agent still has the disk that was empty.
+    if answer.is_some_and(|answer| answer != expected_answer) {
+        let message = format!(
+            "node {node} got a new grant, or its agent has started again, since it reported this"
+        );
+        return Err(outdated(message));
+    }
+    Ok(())
+}
+
+/// Lets the node begin to leave. If a person has `attested` that its machine no longer exists, the
+/// node is removed at once.
 fn decommission(
     state: &mut ClusterState,
     at: LogStamp,
@@ -373,6 +395,7 @@ fn readmit(
     }
 
     let record = node_mut(state, node)?;
+    // Another installation takes over the plugins that the former one placed.
     record.succeeds |= record.nonce != nonce;
     record.nonce = nonce;
     record.boot = boot;
@@ -383,6 +406,7 @@ fn readmit(
         return Ok(());
     }
 
+    // Reset the node's entries in the open steps. An excuse stays.
     let group = record.group.clone();
     for operation in state
         .operations
@@ -418,6 +442,7 @@ pub fn has_outdated_state(state: &ClusterState, node: &NodeId, generation: u64) 
         .any(|grant| grant.index > generation && grant > since)
 }
 
+/// Applies the command `ChangeGroup`.
 pub(super) fn change_group(
     state: &mut ClusterState,
     at: LogStamp,
@@ -465,26 +490,7 @@ pub(super) fn change_group(
             group.configs.secrets.retain(|_, paths| !paths.is_empty());
         }
         GroupChange::Signers(keys) => {
-            // One of the keys must have signed each release that the group has, or is installing.
-            for (plugin, record) in &group.plugins {
-                let running_operation = record
-                    .operation
-                    .as_ref()
-                    .and_then(|id| state.operations.get(id));
-                for digest in record
-                    .release
-                    .into_iter()
-                    .chain(running_operation.map(|operation| operation.release))
-                {
-                    let signatures = state
-                        .releases
-                        .get(&digest)
-                        .into_iter()
-                        .flat_map(|release| &release.signatures);
-                    let signatures = signatures.map(String::as_str);
-                    signature::check(&keys, signatures, plugin, &digest)?;
-                }
-            }
+            ensure_all_signed(group, &state.operations, &state.releases, &keys)?;
             changes_every_spec = true;
             group.signers = keys;
         }
@@ -496,4 +502,25 @@ pub(super) fn change_group(
         state.generation = at.index;
     }
     Ok(vec![event])
+}
+
+/// Checks that one of `keys` has signed each release that the group has, or is installing.
+fn ensure_all_signed(
+    group: &Group,
+    operations: &BTreeMap<OperationId, Operation>,
+    releases: &BTreeMap<Digest, Release>,
+    keys: &BTreeSet<String>,
+) -> Result<(), Rejection> {
+    for (plugin, record) in &group.plugins {
+        let operation = record.operation.as_ref().and_then(|id| operations.get(id));
+        let incoming_release = operation.map(|operation| operation.release);
+        for digest in record.release.into_iter().chain(incoming_release) {
+            let signatures = releases
+                .get(&digest)
+                .into_iter()
+                .flat_map(|release| &release.signatures);
+            signature::check(keys, signatures.map(String::as_str), plugin, &digest)?;
+        }
+    }
+    Ok(())
 }

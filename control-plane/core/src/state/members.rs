@@ -51,11 +51,12 @@ pub(super) fn admit(
         member.address.raft == address.raft || member.address.grpc == address.grpc
     });
     if let Some((other, _)) = address_owner {
-        return Err(Rejection::new(
-            Code::MEMBER_ADDRESS_IN_USE,
-            format!("member {other} already uses an address of member {id}"),
-        )
-        .hint(format!("give the new member its own addresses, or remove the other one first: kctl cluster remove {other}")));
+        let message = format!("member {other} already uses an address of member {id}");
+        let hint = format!(
+            "give the new member its own addresses, or remove the other one first: \
+             kctl cluster remove {other}"
+        );
+        return Err(Rejection::new(Code::MEMBER_ADDRESS_IN_USE, message).hint(hint));
     }
     if current_members().count() >= MAX_MEMBERS {
         return Err(Rejection::new(
@@ -111,6 +112,7 @@ pub fn record_configuration(
     nodes: &BTreeMap<u64, MemberAddress>,
     voters: &BTreeSet<u64>,
 ) {
+    // Add unknown members, and promote those that have become voters.
     for (id, address) in nodes {
         let is_voter = voters.contains(id);
         let initial_state = if is_voter {
@@ -129,19 +131,17 @@ pub fn record_configuration(
             member.standing = MemberState::Voter;
         }
     }
-    for (_, member) in state
-        .members
-        .iter_mut()
-        .filter(|(id, _)| !nodes.contains_key(id))
-    {
-        // A joining member is not in the configuration yet.
-        if member.standing != MemberState::Joining {
+
+    // Members that the configuration lacks are removed. A joining one is just not in it yet.
+    for (id, member) in &mut state.members {
+        if !nodes.contains_key(id) && member.standing != MemberState::Joining {
             member.standing = MemberState::Removed;
         }
     }
 
     // The very first configuration gets its audit record later, from `record_founding`.
-    if state.audit.count > 0 || nodes.values().all(|address| !address.founding) {
+    let is_founding = state.audit.count == 0 && nodes.values().any(|address| address.founding);
+    if !is_founding {
         let learners = nodes.keys().filter(|id| !voters.contains(id));
         append_audit_record(
             state,

@@ -24,7 +24,8 @@ pub fn ensure_not_pinned(
     {
         Some(pinned) if pinned != version => {
             let message = format!(
-                "{plugin} is pinned to {pinned} in group {group}, so it cannot change to {version:?}"
+                "{plugin} is pinned to {pinned} in group {group}, \
+                 so it cannot change to {version:?}"
             );
             let unpin = SuggestedCommand::new("plugin unpin")
                 .arg(plugin)

@@ -1,9 +1,15 @@
 //! Moves an operation forward: dispatches nodes, records their verdicts, passes barriers, or
 //! changes to other steps.
 //!
+//! The operation's *cursor* is its current step. To *dispatch* a node is to give it a *grant*, the
+//! log position that allows it to act. To *settle* it is to record its verdict. The *barrier* ends
+//! a step once all nodes have one, and the wave has stayed healthy for its *bake*.
+//!
 //! The leader has decided each command on an earlier state. So every handler checks the decision
 //! again, and rejects it as `SUPERSEDED` if it no longer holds. In particular, no barrier passes
 //! before the bake is over, with too many failures, or while the operation waits for a person.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +43,8 @@ pub(super) fn operation_at_step<'a>(
     if operation.phase.has_ended() {
         return Err(superseded(id, "it has ended"));
     }
-    let moved = operation.cursor != step && !Mutant::GuardOnlyAtPropose.is_planted();
-    if moved || step >= operation.steps.len() {
+    let has_moved = operation.cursor != step && !Mutant::GuardOnlyAtPropose.is_planted();
+    if has_moved || step >= operation.steps.len() {
         return Err(superseded(id, "its cursor has moved"));
     }
     Ok(operation)
@@ -85,6 +91,7 @@ pub(super) fn dispatch(
     let current = &mut operation.steps[step];
     current.phase = StepPhase::Running;
     current.started_at.get_or_insert(at.proposed_at);
+    // All nodes get the same change, so `edit` needs no value for each.
     current.edit(nodes.iter().map(|node| (node.clone(), ())), |entry, ()| {
         entry.grant = Some(at.grant());
         entry.started_at.get_or_insert(at.proposed_at);
@@ -340,6 +347,7 @@ pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize,
     step.finished_at = Some(at.proposed_at);
     step.summary = summary;
     operation.cursor = from + 1;
+
     match operation.current_step().map(|next| next.kind) {
         None => operation.applier = None,
         Some(StepKind::Attach) => entities::renew_applier_grant(operation, at),
@@ -367,6 +375,7 @@ pub(super) fn reroute(
     }
 
     let is_allowed = match (operation.kind, phase) {
+        // A removal starts over, because a configuration of its plugin has appeared again.
         (OperationKind::Remove, Phase::Progressing) => {
             operation.phase != Phase::RollingBack && !operation.is_past_point_of_no_return()
         }
@@ -454,8 +463,7 @@ pub(super) fn replace_remaining_steps(
     operation.cursor
 }
 
-/// Marks verified nodes as failed that lost their proven state before the barrier of their wave was
-/// passed.
+/// Fails nodes that were verified in the current wave, but have become unhealthy since.
 pub(super) fn relapse(
     state: &mut ClusterState,
     at: LogStamp,
@@ -480,6 +488,7 @@ pub(super) fn relapse(
             "those nodes have not been verified in this step",
         ));
     }
+
     let operation = operation_mut(state, id)?;
     let nodes: Vec<_> = failures.keys().cloned().collect();
     operation.steps[step].edit(failures, |entry, failure| {

@@ -3,6 +3,8 @@
 //! An agent names its *installation* by a random `nonce`, and numbers its *starts* in `boot`. A
 //! node keeps its installation and its group, and an older start never replaces a newer one. A node
 //! that joins takes part in its group's running operations.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
@@ -17,8 +19,7 @@ use super::operation::OperationKind;
 use super::rejections::outdated;
 use super::step_nodes;
 
-/// The command that registers what changed about a node that connects or reports; `None` if
-/// decisions see no change.
+/// The command that registers a node that connects or reports; `None` if its record is up to date.
 pub fn plan_registration(
     state: &ClusterState,
     node: &NodeId,
@@ -44,6 +45,7 @@ pub fn plan_registration(
     })
 }
 
+/// Applies the command `RegisterNode`: adds the node, or updates its start and its facts.
 pub(super) fn register_node(
     state: &mut ClusterState,
     at: LogStamp,
@@ -161,10 +163,11 @@ pub(super) fn ensure_not_decommissioned(
 }
 
 pub(super) fn node_id_in_use(id: &NodeId) -> Rejection {
-    Rejection::new(Code::NODE_ID_IN_USE, format!("node {id} is registered with another installation of its agent"))
-        .hint(format!(
-            "give this node another id, or restore the agent's state directory; if the former installation no longer exists: kctl node approve {id}"
-        ))
+    let message = format!("node {id} is registered with another installation of its agent");
+    Rejection::new(Code::NODE_ID_IN_USE, message).hint(format!(
+        "give this node another id, or restore the agent's state directory; \
+         if the former installation no longer exists: kctl node approve {id}"
+    ))
 }
 
 pub(super) fn check_group(id: &NodeId, known: &Node, group: &GroupName) -> Result<(), Rejection> {

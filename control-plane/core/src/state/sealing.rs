@@ -8,8 +8,10 @@ use super::model::ClusterState;
 use super::rejections::outdated;
 pub use super::stored::sealing::Sealing;
 
-/// Records a new key. The proposer saw the recorded key `replaces`, and with `minted` also a key
-/// that the cluster made itself. It has sealed only those, so data of any other key would be lost.
+/// Records a new key, unless the cluster's keys have changed since the leader proposed it.
+///
+/// The leader saw the key with the id `replaces`, and if `minted`, also a key that the cluster had
+/// generated itself. `sealing` contains only those, so the data of any other key would be lost.
 pub(super) fn change(
     state: &mut ClusterState,
     sealing: Sealing,

@@ -4,6 +4,8 @@
 //! An Admin API must not accept a configuration that some node cannot run. So in a removal, the
 //! nodes with an Admin API drop the plugin first, and after an abort they get it back last. The
 //! nodes of one step act in any order, so the two kinds of node need separate steps.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,11 +45,12 @@ pub(super) fn add_joining_node(
         let Some(last) = operation.steps.iter().rposition(|step| is_open(step, kind)) else {
             continue;
         };
+
         let step = &mut operation.steps[last];
-        if kind == StepKind::Disable
+        let must_follow_wave = kind == StepKind::Disable
             && !has_admin_api(nodes, node)
-            && has_node_with_admin_api(nodes, step)
-        {
+            && has_node_with_admin_api(nodes, step);
+        if must_follow_wave {
             add_after_step(&mut operation.steps, last, node);
         } else {
             step.nodes.insert(node.clone(), Arc::default());
@@ -74,6 +77,7 @@ pub(super) fn reorder_node(
     node: &NodeId,
 ) {
     let steps = &mut operation.steps;
+    // Nodes with an Admin API drop the plugin early, and the others get it back early.
     move_between_waves(steps, StepKind::Disable, node, |id| {
         has_admin_api(nodes, id)
     });
@@ -98,7 +102,8 @@ fn move_between_waves(
     };
 
     if goes_early(node) {
-        // The node cannot overtake a wave that has begun.
+        // Give the node a wave of its own before the first late node. It cannot overtake a wave
+        // that has begun.
         let first_late_wave = steps.iter().position(|step| {
             is_open(step, kind) && step.started_at.is_none() && !step.nodes.keys().all(&goes_early)
         });
@@ -109,6 +114,7 @@ fn move_between_waves(
             steps.insert(index, Step::new(kind, steps[index].wave, [node.clone()]));
         }
     } else {
+        // Move the node behind the last early node.
         let last_early_wave = steps
             .iter()
             .rposition(|step| is_open(step, kind) && step.nodes.keys().any(&goes_early));

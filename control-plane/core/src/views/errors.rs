@@ -37,6 +37,7 @@ struct PastChange {
 }
 
 impl PastChange {
+    /// `undo_to` is set if the change is itself an undo. Then `command` is not suggested.
     fn new(at: Timestamp, undo_to: Option<u32>, command: Option<String>) -> Self {
         let undo_command = if undo_to.is_some() { None } else { command };
         Self { at, undo_command }
@@ -151,6 +152,7 @@ impl ViewSources<'_> {
             });
         }
 
+        // Only the very last change is suggested. If that took something back, nothing is.
         let last_change = changes.into_iter().max_by_key(|change| change.at)?;
         if self.now.since(last_change.at) >= later::AFTER_CHANGE_MS {
             return None;
@@ -167,6 +169,8 @@ impl ViewSources<'_> {
         error: &LuaError,
     ) -> Option<Timestamp> {
         let (first, latest) = error.ongoing?;
+
+        // A newer revision of configurations has ended the error if no report has shown it since.
         let newest_revision = self.state.groups.get(group)?.configs.newest();
         let has_ended_with_revision = newest_revision.is_some_and(|revision| {
             let quiet_ms = self.now.since(latest.max(revision.at));
@@ -214,15 +218,11 @@ impl ViewSources<'_> {
             let installs_faulty_release = operation.kind != OperationKind::Remove
                 && operation.phase != Phase::RollingBack
                 && Some(operation.release) == error.release;
-            return Some(format!(
-                "kctl operation {} {}",
-                if installs_faulty_release {
-                    "abort"
-                } else {
-                    "status -w"
-                },
-                operation.id
-            ));
+            return Some(if installs_faulty_release {
+                format!("kctl operation abort {}", operation.id)
+            } else {
+                format!("kctl operation status -w {}", operation.id)
+            });
         }
 
         let history = managed_plugin
@@ -249,6 +249,7 @@ impl ViewSources<'_> {
                 _ if Some(revision) == group.configs.newest() => {
                     SuggestedCommand::new("config undo")
                 }
+                // The first revision has none before it.
                 1 => SuggestedCommand::new("config history"),
                 number => SuggestedCommand::new("config undo")
                     .arg("--to")
@@ -297,7 +298,7 @@ fn mark_as_throwing(view: &mut v1::NodeView, error: &LuaError) {
     if let Some(plugin) = view
         .plugins
         .iter_mut()
-        .find(|p| p.name == error.plugin && p.state == StepWord::Healthy)
+        .find(|plugin| plugin.name == error.plugin && plugin.state == StepWord::Healthy)
     {
         plugin.state = "throwing".into();
         plugin.code = code.into();

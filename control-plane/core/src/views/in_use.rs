@@ -42,8 +42,8 @@ pub fn find_missing(plugins_in_use: &PluginsInUse<'_>, status: &NodeStatus) -> O
     let unmanaged_plugins = status
         .found
         .iter()
-        .filter(|f| f.loaded)
-        .map(|f| f.plugin.as_str());
+        .filter(|found| found.loaded)
+        .map(|found| found.plugin.as_str());
     let loaded_plugins: BTreeSet<&str> = managed_plugins.chain(unmanaged_plugins).collect();
     let missing_plugins: Vec<&str> = plugins_in_use
         .difference(&loaded_plugins)

@@ -22,7 +22,7 @@ pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
         accept: policy
             .accept
             .iter()
-            .map(|rise| rise.as_str().to_owned())
+            .map(|effect| effect.as_str().to_owned())
             .collect(),
         configs_gone: policy.configs_gone,
         stop_after: policy
@@ -87,11 +87,13 @@ pub(super) fn describe_deferral(operation: &Operation, kind: StepKind) -> (Strin
     } = operation;
     let message = if kind == StepKind::Enable {
         format!(
-            "Kong is down; {plugin} {version} is in place for its next start, and the agent proves it then"
+            "Kong is down; {plugin} {version} is in place for its next start, \
+             and the agent proves it then"
         )
     } else {
         format!(
-            "Kong was down; the node returns to {plugin} {previous_version} only if that loads there"
+            "Kong was down; the node returns to {plugin} {previous_version} only if that \
+             loads there"
         )
     };
     (Code::AWAITS_START.into(), message)

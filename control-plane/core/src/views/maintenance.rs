@@ -33,12 +33,18 @@ pub(super) fn rejected_state(why: RejectReason) -> NodeState {
 
 pub(super) fn rejected_condition(id: &NodeId, agent: &RejectedAgent) -> v1::Condition {
     let cause = match agent.why {
-        RejectReason::Epoch => format!("its agent belongs to another cluster, of epoch {}", agent.epoch),
-        RejectReason::Installation => "the node is registered with another installation of its agent".into(),
-        RejectReason::Decommissioned => "the node was decommissioned".into(),
-        RejectReason::RolledBack => {
-            "its agent's state is older than what the node was verified with: an old copy was restored".into()
+        RejectReason::Epoch => format!(
+            "its agent belongs to another cluster, of epoch {}",
+            agent.epoch
+        ),
+        RejectReason::Installation => {
+            "the node is registered with another installation of its agent".into()
         }
+        RejectReason::Decommissioned => "the node was decommissioned".into(),
+        RejectReason::RolledBack => String::from(
+            "its agent's state is older than what the node was verified with: \
+             an old copy was restored",
+        ),
     };
     let message = format!("{cause}; to accept this agent: kctl node approve {id}");
     v1::Condition {
@@ -153,7 +159,8 @@ pub(super) fn leftover_conditions(
             continue;
         }
         let message = format!(
-            "{plugin} was removed from the group without this node; its agent removes it here as soon as it can"
+            "{plugin} was removed from the group without this node; \
+             its agent removes it here as soon as it can"
         );
         conditions.push(v1::Condition {
             code: Code::LEFT_OVER.into(),
@@ -173,7 +180,8 @@ fn reference_condition(group: &Group, id: &NodeId, fleet: &Fleet) -> Option<v1::
     let nodes = nodes.join(", ");
     let message = format!(
         "{} of {plugin} {} created after its removal, through the nodes that still have \
-         it: {nodes}. The other nodes cannot load any plugin change until you delete its configurations on Kong's Admin API",
+         it: {nodes}. The other nodes cannot load any plugin change until you delete its \
+         configurations on Kong's Admin API",
         plural::count(count, "plugin configuration"),
         plural::verb(count, "were")
     );

@@ -51,6 +51,7 @@ impl ViewSources<'_> {
             ..Default::default()
         };
 
+        // For a rejected agent, show only why it is rejected.
         if let Some(refused) = self
             .fleet
             .refused
@@ -140,6 +141,8 @@ impl ViewSources<'_> {
             view.plugins_setting.clone_from(&report.status.kong.plugins);
             view.plugins_origin
                 .clone_from(&report.status.kong.plugins_origin);
+
+            // An older agent gets the spec without the fields that it does not know.
             let newest = node_spec(self.state, id).at_level(report.level().unwrap_or(Level::TWO));
             view.has_newest_spec = report.status.spec_hash == newest.hash();
         }

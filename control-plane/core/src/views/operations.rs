@@ -106,7 +106,7 @@ impl ViewSources<'_> {
             started_at: step.started_at.map(Timestamp::to_proto),
             finished_at: step.finished_at.map(Timestamp::to_proto),
             nodes: nodes
-                .map(|(id, n)| self.node_step(operation, step, id, n))
+                .map(|(id, entry)| self.node_step(operation, step, id, entry))
                 .collect(),
             summary: step.summary.clone(),
             checked: summary::of_step(step).unwrap_or_default().into(),
@@ -143,6 +143,7 @@ impl ViewSources<'_> {
                 }
                 NodeResult::Excused.into()
             }
+            // The node was dispatched, and has no verdict yet.
             (None, Some(grant)) if step.phase == StepPhase::Running => {
                 if self.fleet.liveness(id, self.now) != Liveness::Live {
                     view.status = StepWord::Unreachable.into();

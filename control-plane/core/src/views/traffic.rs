@@ -78,6 +78,7 @@ impl ViewSources<'_> {
         let old_side = if old_samples.is_empty() {
             let baselines: Vec<_> = new_samples.iter().map(Sample::baseline).collect();
             v1::TrafficView {
+                // Zero nodes tells the display that this side is the time before the change.
                 nodes: 0,
                 ..build_side(&baselines, self.now)
             }

@@ -19,6 +19,7 @@ impl ViewSources<'_> {
     /// A sentence about the nodes that the operation will wait for, one for each clone, and one for
     /// each check that cannot be made.
     pub fn warnings(&self, operation: &Operation) -> Vec<String> {
+        // Only the nodes that the operation may still wait for.
         let mut nodes = operation.nodes();
         nodes.retain(|node| {
             !operation.phase.has_ended() && !operation.interventions.excused.contains_key(node)
@@ -90,10 +91,13 @@ impl ViewSources<'_> {
         if operation.kind == OperationKind::Remove || self.state.feature_level >= Level::THREE {
             return None;
         }
-        let warning = "a member runs an older kctl, so the release is not checked on traffic (FEATURE_LEVEL). Finish the upgrade: kctl status";
+        let warning = "a member runs an older kctl, so the release is not checked on traffic \
+                       (FEATURE_LEVEL). Finish the upgrade: kctl status";
         Some(warning.to_owned())
     }
 
+    /// Warns if the undo of a removal cannot bring the plugin's configurations back.
+    ///
     /// Without a database, people take their own configurations out before a removal, so kctl has
     /// no copy of them.
     fn warn_of_unrestored_configs(&self, operation: &Operation) -> Option<String> {
@@ -106,7 +110,8 @@ impl ViewSources<'_> {
             return None;
         }
         Some(format!(
-            "kctl does not write the configuration of these nodes, so it restores only the code of {}; add the plugin's configurations again",
+            "kctl does not write the configuration of these nodes, \
+             so it restores only the code of {}; add the plugin's configurations again",
             operation.plugin
         ))
     }
@@ -128,7 +133,8 @@ impl ViewSources<'_> {
             return None;
         }
         Some(format!(
-            "{}: if Kong started the present server of {plugin}, that server ends with the first old worker, as in every reload. \
+            "{}: if Kong started the present server of {plugin}, \
+             that server ends with the first old worker, as in every reload. \
              Requests in other old workers then fail, or pass without the plugin before Kong 3.8",
             join_names(&nodes)
         ))
@@ -163,7 +169,8 @@ impl ViewSources<'_> {
             return None;
         }
         Some(format!(
-            "{}: if the server of {} crashes, Kong before 3.8 lets requests through without the plugin until the server is back",
+            "{}: if the server of {} crashes, Kong before 3.8 lets requests through without the \
+             plugin until the server is back",
             join_names(&nodes),
             operation.plugin
         ))
@@ -176,7 +183,8 @@ impl ViewSources<'_> {
         })
     }
 
-    /// Agents read the configurations in a database through the Admin API of a running Kong.
+    /// Warns if no node can check the plugin's configurations against the new schema. Agents read
+    /// them from a database through the Admin API of a running Kong.
     fn warn_of_unchecked_configs(
         &self,
         operation: &Operation,
@@ -198,7 +206,8 @@ impl ViewSources<'_> {
             return None;
         }
         Some(format!(
-            "no node has a running Admin API, so the configurations of {} are not checked against the new schema (NO_ADMIN_API)",
+            "no node has a running Admin API, so the configurations of {} are not checked \
+             against the new schema (NO_ADMIN_API)",
             operation.plugin
         ))
     }

@@ -1,4 +1,5 @@
-//! Finds harm outside of a watch, for `kctl status` and for the urgency of an undo.
+//! Finds harm to clients that shows after a change has passed its check on traffic. `kctl status`
+//! reports it, and it makes an undo urgent.
 //!
 //! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
 //! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
@@ -129,19 +130,22 @@ fn find_rises(
     // would already contain the harm of an earlier one.
     let mut rises: Vec<Failure> = Vec::new();
     for at in changes {
-        for finding in verdict::judge(Change {
+        let change = Change {
             node,
             at,
             from,
             peers: &[],
-        }) {
+        };
+        for finding in verdict::judge(change) {
             let is_shown = match finding.harm {
                 Harm::ServerErrors | Harm::UpstreamErrors => true,
                 Harm::Slowness => !is_slowness_accepted(state, group, now),
+                // Crashes and Lua errors are reported separately, and 4xx may be intended.
                 Harm::Crashes | Harm::Throws | Harm::Rejections => false,
             };
             let code = finding.harm.code();
-            if is_shown && finding.is_clear() && rises.iter().all(|rise| rise.code != code) {
+            let is_first_of_its_code = rises.iter().all(|rise| rise.code != code);
+            if is_shown && finding.is_clear() && is_first_of_its_code {
                 rises.push(Failure::new(code, finding.figures));
             }
         }

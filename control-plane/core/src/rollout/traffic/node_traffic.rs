@@ -3,6 +3,10 @@
 //! [`NodeTraffic::judge`] runs the statistics of [`verdict`] on the node's timeline. It also finds
 //! *side effects*: uncaught errors that other plugins began to throw with the change.
 //!
+//! *Peers* are nodes with traffic that did not get the change. A *series* is a run of occurrences
+//! of one error, which the agent reports by its first and its latest time. A change is *reverted*
+//! if it was rolled back or undone.
+//!
 //! An agent reports times by its own clock. The leader aligns the two clocks by taking the end of
 //! the timeline to be the moment at which it arrived.
 
@@ -34,6 +38,7 @@ const PEER_ERROR_DELAY_MS: u64 = 1_000;
 /// How long the errors of a change may go on after it was reverted.
 const AFTERMATH_MS: u64 = 15_000;
 
+/// The latest measurements of one node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeTraffic<'a> {
     pub node: &'a NodeId,
@@ -178,6 +183,7 @@ impl<'a> NodeTraffic<'a> {
             return None;
         }
 
+        // The finding is clear only once every peer has had time to report the same error.
         let began_at = self.series(error).unwrap_or_default().first.max(changed_at);
         let due_on_peers = began_at.plus_ms(PEER_ERROR_DELAY_MS);
         let certainty = if peers.iter().all(|peer| peer.history.until >= due_on_peers) {
@@ -219,56 +225,78 @@ impl<'a> NodeTraffic<'a> {
         )
     }
 
-    /// Whether the error began with the change. Occurrences during an earlier change that was
-    /// reverted do not make it an old error, or the second try of a harmful change would pass.
+    /// Whether the error began with the change.
+    ///
+    /// Occurrences during an earlier change that was reverted do not make it an old error.
+    /// Otherwise the second try of a harmful change would pass.
     fn is_new_error(&self, state: &ClusterState, error: &LuaError, changed_at: Timestamp) -> bool {
         let Some(series) = self.series(error) else {
             return false;
         };
-        if series.first < changed_at && !self.has_returned(state, series, changed_at) {
+        let began_before_change = series.first < changed_at;
+        if began_before_change && !self.has_resumed_after_revert(state, series, changed_at) {
             return false;
         }
-        let Some(earlier) = error.earlier.map(|at| self.leader_time(at)) else {
+
+        // The present series belongs to the change. But the error may have had an earlier series.
+        let Some(earlier_at) = error.earlier.map(|at| self.leader_time(at)) else {
             return true;
         };
-        changed_at.since(earlier) > QUIET_MS
-            || self.is_in_reverted_change(state, earlier, changed_at)
+        let was_long_ago = changed_at.since(earlier_at) > QUIET_MS;
+        was_long_ago
+            || self
+                .list_reverted_periods(state, changed_at)
+                .any(|period| period.contains(&earlier_at))
     }
 
-    /// Whether the errors stopped when an earlier change was reverted, and came back with this
-    /// change. If it follows within seconds, the agent reports both as one series.
-    fn has_returned(
+    /// Whether a series that began before the change is really two: one that a reverted change
+    /// caused, and one that this change causes. The agent reports them as one if the second try
+    /// follows within seconds.
+    ///
+    /// ```text
+    /// changes   [ first try ]revert      [ second try, from `changed_at`
+    /// errors      x x x x x x    pause     x x x x
+    ///             ^ series.first                 ^ series.latest
+    /// ```
+    fn has_resumed_after_revert(
         &self,
         state: &ClusterState,
         series: ErrorSeries,
         changed_at: Timestamp,
     ) -> bool {
-        let from = series.first.max(changed_at.minus_ms(JUST_BEFORE_MS));
-        let had_stopped = self
-            .history
-            .within(from..series.latest)
-            .any(|slice| slice.counts.requests > 0 && slice.counts.lua_errors == 0);
-        series.latest >= changed_at
-            && had_stopped
-            && self.is_in_reverted_change(state, series.first, changed_at)
-            // This change itself falls into the aftermath of a reverted one.
-            && self.is_in_reverted_change(state, changed_at, changed_at)
+        let occurs_since_change = series.latest >= changed_at;
+        if !occurs_since_change || !self.has_paused(series, changed_at) {
+            return false;
+        }
+
+        let periods: Vec<_> = self.list_reverted_periods(state, changed_at).collect();
+        let began_in_reverted_change = periods.iter().any(|period| period.contains(&series.first));
+        let is_quick_second_try = periods.iter().any(|period| period.contains(&changed_at));
+        began_in_reverted_change && is_quick_second_try
     }
 
-    /// Whether `moment` lies in a change that was reverted by `reverted_by`, or in its aftermath.
-    fn is_in_reverted_change(
+    /// Whether the series has a gap, just before the change or later, in which the node served
+    /// requests without any Lua error.
+    fn has_paused(&self, series: ErrorSeries, changed_at: Timestamp) -> bool {
+        let from = series.first.max(changed_at.minus_ms(JUST_BEFORE_MS));
+        self.history
+            .within(from..series.latest)
+            .any(|slice| slice.counts.requests > 0 && slice.counts.lua_errors == 0)
+    }
+
+    /// Lists when the changes that were reverted by `changed_at` may have caused errors here: each
+    /// from its start until [`AFTERMATH_MS`] after its revert.
+    fn list_reverted_periods(
         &self,
         state: &ClusterState,
-        moment: Timestamp,
-        reverted_by: Timestamp,
-    ) -> bool {
-        let Some(record) = state.nodes.get(self.node) else {
-            return false;
-        };
-        list_reverted_changes(state, &record.group).any(|change| {
-            let with_aftermath = change.start..change.end.plus_ms(AFTERMATH_MS);
-            change.end <= reverted_by && with_aftermath.contains(&moment)
-        })
+        changed_at: Timestamp,
+    ) -> impl Iterator<Item = Range<Timestamp>> {
+        let record = state.nodes.get(self.node);
+        record
+            .into_iter()
+            .flat_map(move |record| list_reverted_changes(state, &record.group))
+            .filter(move |change| change.end <= changed_at)
+            .map(|change| change.start..change.end.plus_ms(AFTERMATH_MS))
     }
 
     /// Whether this node has had an error at the same source line since `since`.

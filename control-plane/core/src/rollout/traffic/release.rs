@@ -3,6 +3,8 @@
 //! [`ReleaseTraffic`] finds out when each node loaded the release, chooses the *peers* that the
 //! node is compared with, and applies `--accept` to the findings. [`super::wave`] acts on the
 //! result.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeMap;
 

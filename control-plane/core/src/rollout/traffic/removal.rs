@@ -4,6 +4,8 @@
 //! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
 //! to throw errors, or if workers crash. Other statuses and another latency are often what a
 //! removal is for, so its summary only reports them.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
@@ -69,6 +71,7 @@ pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Comman
             Some((judged.traffic.node, finding))
         })?;
 
+    // Do not abort if nothing was taken away yet, or if the batch can no longer roll back.
     let steps = runbook::compensate_removal(round.state, operation);
     if steps.is_empty() || batch::sibling_past_return(round.state, operation).is_some() {
         return None;
@@ -114,7 +117,8 @@ pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> 
     })
 }
 
-/// The change began at `changed_at`, and all workers of the node have it from `effective_at` on.
+/// Whether the removal still waits for traffic on this node. The change began at `changed_at`, and
+/// all workers of the node have it from `effective_at` on.
 fn is_watch_open(
     traffic: &NodeTraffic<'_>,
     changed_at: Timestamp,

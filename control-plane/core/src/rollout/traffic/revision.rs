@@ -35,6 +35,7 @@ const MAX_WRITING_MS: u64 = 30_000;
 /// A watch waits at most this long for a node's database.
 const MAX_OUTAGE_MS: u64 = 300_000;
 
+/// Whether a watch goes on, and why, or how it has ended.
 pub(in crate::rollout) enum Progress {
     Open(WaitingOn),
     Over(WatchOutcome),
@@ -55,6 +56,7 @@ pub(in crate::rollout) fn evaluate_watch(
         .filter(|watch| watch.outcome.is_none())?;
     let written_at = record.written_at?;
     let changed_at = revision.at.max(written_at.minus_ms(MAX_WRITING_MS));
+
     let nodes = NodeTraffic::of_serving_nodes(state, fleet, group);
     let busy_nodes = nodes
         .iter()
@@ -122,8 +124,9 @@ impl<'a> OpenWatch<'a> {
         let changed_at = self.changed_at;
         let mut findings = traffic.judge(self.state, self.group, changed_at, &[]);
 
-        // No reload marks the change in the timeline, so the slice around it grows with age.
-        // Without that slice, the baseline would lose its last seconds.
+        // A timeline merges its slices as they age, except at a reload. A revision needs no reload,
+        // so the change falls inside a slice. End the baseline after that slice, or it would lose
+        // its last seconds.
         let baseline_end = traffic
             .history
             .spans()
@@ -207,6 +210,8 @@ impl<'a> OpenWatch<'a> {
         )
     }
 
+    /// Waits until the busy nodes have served enough requests, or for long enough. Suspected harm
+    /// extends the wait to [`WATCH_MS`].
     fn check_enough_traffic(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
         let served_at = self.served_at();
         let is_overdue = self.now >= served_at.plus_ms(WATCH_MS);

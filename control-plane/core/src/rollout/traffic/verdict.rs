@@ -162,14 +162,18 @@ pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
     let mut total = Counts::default();
     // Unlike `total`, this lacks the idle time before the first request, which would lower rates.
     let mut baseline = Counts::default();
-    // The time between the latest trouble and `at`.
+    // How long the node had been free of trouble at `at`. It is set at the newest troubled slice.
     let mut recovered_ms = None;
 
     for (_, slice) in node.up_to(at).spans() {
+        // A slice is troubled if the time after it, summed up in `total`, went clearly better.
         let is_trouble = total.requests >= SUFFICIENT_BASELINE_REQUESTS
             && shares::is_more_successful(total, slice.counts);
-        if is_trouble && *recovered_ms.get_or_insert(total.ms) >= RECOVERY_MS {
-            break;
+        if is_trouble {
+            let trouble_free_ms = *recovered_ms.get_or_insert(total.ms);
+            if trouble_free_ms >= RECOVERY_MS {
+                break;
+            }
         }
 
         // No request is counted during an outage of the database, so the minute reaches across it.

@@ -4,8 +4,13 @@
 //!   stay watched until the operation ends, so harm in an earlier wave stops a later one.
 //! - [`check_watches`] delays a wave until each of its nodes was watched for long enough.
 //!
+//! A *wave* is a batch of nodes that load the release together. A node's *watch* is what its agent
+//! has counted since then: requests, Lua errors, and the user's test requests (*probes*).
+//!
 //! The log needs no command of its own for this. Harm becomes an ordinary failure of a node, and a
 //! passed check becomes part of the wave's summary.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeMap;
 
@@ -135,6 +140,7 @@ fn find_failure(
             return harm;
         }
     }
+
     let probe_failure = watch?.probe_failure.clone()?;
     Some(Failure::new(Code::PROBE_FAILED, probe_failure))
 }
@@ -232,6 +238,7 @@ fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn
     })
 }
 
+/// Chooses a brief watch if harm is only reported, or if an earlier wave may have had requests.
 fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
     let mut earlier_watches = passed_waves(round.operation)
         .flat_map(Step::verified_nodes)
@@ -254,6 +261,7 @@ struct WaveWatch<'a> {
 }
 
 impl WaveWatch<'_> {
+    /// Whether the wave still waits for traffic on this node.
     fn is_open(&self, node: &NodeId, entry: &NodeStep) -> bool {
         let round = self.round;
         if round.fleet.liveness(node, round.now) == Liveness::Lost || self.is_overdue(node, entry) {
@@ -261,10 +269,10 @@ impl WaveWatch<'_> {
         }
         let Some(watch) = reported_watch(round, node, entry) else {
             // After a restart of the agent or an election, the report is still to come.
-            return self.is_plugin_in_use
-                && entry
-                    .grant
-                    .is_some_and(|grant| round.answer(node, grant).is_none());
+            let is_report_pending = entry
+                .grant
+                .is_some_and(|grant| round.answer(node, grant).is_none());
+            return self.is_plugin_in_use && is_report_pending;
         };
         let Some(watched_ms) = watch.watched_ms else {
             // The node is known to be idle.

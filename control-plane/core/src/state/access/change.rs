@@ -3,6 +3,7 @@
 
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
 
 use super::{AccessChange, Admission, MAX_TOKENS, TokenPurpose, TokenRecord, not_secured};
@@ -15,6 +16,8 @@ const RESERVED_FOR_LOGINS: usize = 100;
 /// How long ended tokens are kept. A script that still uses one gets an error that says what
 /// happened to it.
 const ENDED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
+/// The most tokens in the state, including revoked and expired ones.
+const MAX_STORED_TOKENS: usize = 2 * MAX_TOKENS;
 
 /// Stores a new token unless the cluster has `limit` valid ones, and forgets tokens that ended long
 /// ago.
@@ -33,6 +36,7 @@ fn create_token(
             format!("there is a token {id} already"),
         ));
     }
+
     let is_kept = |token: &TokenRecord| now.since(token.expires_at) < ENDED_TOKEN_RETENTION_MS;
     let is_full = match state.feature_level {
         // These levels also count ended tokens, and their logs must replay as they first did.
@@ -51,7 +55,7 @@ fn create_token(
 
     tokens.retain(|_, token| is_kept(token));
     // Ended tokens only explain errors, so the oldest one makes room.
-    if tokens.len() >= 2 * MAX_TOKENS {
+    if tokens.len() >= MAX_STORED_TOKENS {
         let ended = tokens.iter().filter(|(_, token)| !token.is_valid(now));
         let oldest = ended
             .min_by_key(|(_, token)| token.created_at)
@@ -77,6 +81,7 @@ pub(in crate::state) fn is_already_applied(state: &ClusterState, change: &Access
     }
 }
 
+/// Applies the command `ChangeAccess`. A cluster without encryption accepts only `Secure`.
 pub(in crate::state) fn change(
     state: &mut ClusterState,
     at: LogStamp,
@@ -114,36 +119,9 @@ pub(in crate::state) fn change(
             create_token(state, at, id, token, limit)?;
         }
         AccessChange::ExchangeToken { used, id, token } => {
-            if state
-                .access
-                .tokens
-                .get(&used)
-                .is_none_or(|used| used.revoked)
-            {
-                return Err(Rejection::new(
-                    Code::TOKEN_REVOKED,
-                    format!("the token {used} was used for a login already"),
-                )
-                .hint("ask an administrator for: kctl auth token create"));
-            }
-            // One token replaces another, so no limit applies.
-            create_token(state, at, id, token, usize::MAX)?;
-            state
-                .access
-                .tokens
-                .entry(used)
-                .and_modify(|used| used.revoked = true);
+            exchange_token(state, at, used, id, token)?
         }
-        AccessChange::RevokeToken { id } => {
-            let Some(token) = state.access.tokens.get_mut(&id) else {
-                return Err(Rejection::new(
-                    Code::TOKEN_NOT_FOUND,
-                    format!("there is no token {id}"),
-                )
-                .hint("kctl auth token list"));
-            };
-            token.revoked = true;
-        }
+        AccessChange::RevokeToken { id } => revoke_token(state, &id)?,
         AccessChange::Redeem {
             id,
             hash,
@@ -156,21 +134,7 @@ pub(in crate::state) fn change(
                 .access
                 .find(&id, &hash, at.proposed_at)?
                 .ensure_can_certify(state, &subject, &key)?;
-            let Some(token) = state.access.tokens.get_mut(&id) else {
-                return Ok(vec![event]);
-            };
-            token.count_use(key);
-            if let (TokenPurpose::Nodes { group, .. }, Subject::Node(node)) =
-                (&token.purpose, subject)
-            {
-                state.access.admitted.insert(
-                    node,
-                    Admission {
-                        group: group.clone(),
-                        installation,
-                    },
-                );
-            }
+            record_join(state, &id, subject, installation, key);
         }
         AccessChange::RedeemEphemeral {
             id,
@@ -180,6 +144,7 @@ pub(in crate::state) fn change(
             key,
         } => {
             let token = state.access.find(&id, &hash, at.proposed_at)?;
+            // This fails if the token is for another group.
             token.use_limit_for(&group)?;
             token.ensure_can_certify(state, &Subject::Node(node), &key)?;
             state
@@ -197,9 +162,66 @@ pub(in crate::state) fn change(
     Ok(vec![event])
 }
 
+/// Replaces the one-time token `used_id` by a new one, at the first login with it.
+fn exchange_token(
+    state: &mut ClusterState,
+    at: LogStamp,
+    used_id: String,
+    new_id: String,
+    token: TokenRecord,
+) -> Result<(), Rejection> {
+    let used_token = state.access.tokens.get(&used_id);
+    if used_token.is_none_or(|used| used.revoked) {
+        let message = format!("the token {used_id} was used for a login already");
+        return Err(Rejection::new(Code::TOKEN_REVOKED, message)
+            .hint("ask an administrator for: kctl auth token create"));
+    }
+
+    // One token replaces another, so no limit applies.
+    create_token(state, at, new_id, token, usize::MAX)?;
+    state
+        .access
+        .tokens
+        .entry(used_id)
+        .and_modify(|used| used.revoked = true);
+    Ok(())
+}
+
+fn revoke_token(state: &mut ClusterState, id: &str) -> Result<(), Rejection> {
+    let Some(token) = state.access.tokens.get_mut(id) else {
+        let message = format!("there is no token {id}");
+        return Err(Rejection::new(Code::TOKEN_NOT_FOUND, message).hint("kctl auth token list"));
+    };
+    token.revoked = true;
+    Ok(())
+}
+
+/// Counts a use of a join token. For a node, also remembers the group that the token was for, which
+/// is checked when its agent connects.
+fn record_join(
+    state: &mut ClusterState,
+    token_id: &str,
+    subject: Subject,
+    installation: Option<Digest>,
+    key: Digest,
+) {
+    let Some(token) = state.access.tokens.get_mut(token_id) else {
+        return;
+    };
+    token.count_use(key);
+    if let TokenPurpose::Nodes { group, .. } = &token.purpose
+        && let Subject::Node(node) = subject
+    {
+        let admission = Admission {
+            group: group.clone(),
+            installation,
+        };
+        state.access.admitted.insert(node, admission);
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use kctl_shared::digest::Digest;
     use kctl_shared::time::Timestamp;
 
     use super::*;

@@ -29,35 +29,35 @@ fn revoked(node: &NodeId, why: &str) -> Fault {
 /// `CERTIFICATE_REVOKED`.
 pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> {
     match &holder.subject {
-        Subject::Member(id)
-            if state
-                .members
-                .get(id)
-                .is_some_and(|member| member.standing == MemberState::Removed) =>
-        {
-            Err(Fault::new(
-                Code::CERTIFICATE_REVOKED,
-                format!("member {id} was removed from the cluster"),
-            )
-            .hint("let the machine join with a new id: kctl cluster token create"))
+        Subject::Member(id) if is_removed_member(state, *id) => {
+            let message = format!("member {id} was removed from the cluster");
+            Err(Fault::new(Code::CERTIFICATE_REVOKED, message)
+                .hint("let the machine join with a new id: kctl cluster token create"))
         }
         Subject::Node(node) if state.gone.contains_key(node) => {
             Err(revoked(node, "the node was decommissioned"))
         }
-        Subject::Node(node)
-            if state
-                .nodes
-                .get(node)
-                .is_some_and(|known| !holder.is_valid_for_nonce(&known.nonce)) =>
-        {
-            Err(
-                revoked(node, "the node is registered with another installation").hint(format!(
-                    "if this installation replaces it: kctl node approve {node}"
-                )),
-            )
+        Subject::Node(node) if has_other_installation(state, node, holder) => {
+            let hint = format!("if this installation replaces it: kctl node approve {node}");
+            Err(revoked(node, "the node is registered with another installation").hint(hint))
         }
         _ => Ok(()),
     }
+}
+
+fn is_removed_member(state: &ClusterState, id: u64) -> bool {
+    state
+        .members
+        .get(&id)
+        .is_some_and(|member| member.standing == MemberState::Removed)
+}
+
+/// Whether the node is registered with another installation than the certificate names.
+fn has_other_installation(state: &ClusterState, node: &NodeId, holder: &Holder) -> bool {
+    state
+        .nodes
+        .get(node)
+        .is_some_and(|record| !holder.is_valid_for_nonce(&record.nonce))
 }
 
 /// Checks what an agent says about itself when it connects, against its certificate and its join
@@ -77,6 +77,8 @@ pub fn check_agent(
     if !holder.is_valid_for_nonce(nonce) {
         return Err(revoked(node, "it was issued to another installation"));
     }
+
+    // An admission records the group and the installation of the node's last join with a token.
     let admission = state.access.admitted.get(node);
     let has_joined_with_token =
         admission.is_some_and(|last| last.installation == holder.installation);

@@ -35,9 +35,10 @@ pub fn suspended_plugins(state: &ClusterState, group: &Group) -> BTreeSet<String
         .collect()
 }
 
-/// Whether a revision from `at` has the configurations of `plugin` from before its last removal,
-/// and the plugin was installed again without them. An undo of the removal brings them back.
+/// Whether a revision of configurations from `at` no longer applies to `plugin`, because the plugin
+/// was removed and then installed anew after that time.
 pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
+    // The history knows of a reinstall only until the next removal, or until it is trimmed.
     let reinstalled =
         reinstalled_at(group, plugin).or(group.configs.reinstalled.get(plugin).copied());
     reinstalled.is_some_and(|reinstalled| at < reinstalled)
@@ -71,6 +72,8 @@ pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
             .last()
             .is_some_and(Revision::is_removal);
     };
+
+    // A plugin has no release during its first install.
     let operation = state.running_operation(installed);
     let may_be_missing = installed.release.is_none()
         || operation.is_some_and(|operation| operation.kind == OperationKind::Remove);
@@ -101,36 +104,57 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
     let Some(group) = state.groups.get_mut(&operation.group) else {
         return;
     };
-    let Some(former) = former_release(group, operation) else {
+    if !can_affect_configs(group, operation) {
+        return;
+    }
+    let Some(former) = find_replaced_release(group, operation) else {
         return;
     };
+
     group
         .configs
         .finishing
         .insert(operation.plugin.to_string(), former);
+    // With a new grant, only a comparison that begins from now on counts.
     if let Some((_, grant)) = &mut group.configs.applier {
         *grant = at.grant();
     }
 }
 
-/// The release that the configurations were last fitted to, if they return with this operation or
-/// their schema may change.
-fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
-    let rolls_back = operation.phase == Phase::RollingBack;
+/// Whether the configurations come back with this operation, or may have to follow another schema.
+fn can_affect_configs(group: &Group, operation: &Operation) -> bool {
+    let is_rolling_back = operation.phase == Phase::RollingBack;
     match operation.kind {
         // An aborted removal brings the configurations back.
-        OperationKind::Remove => rolls_back.then_some(operation.release),
+        OperationKind::Remove => is_rolling_back,
         // Of all installs, only the successful undo of a removal does.
-        OperationKind::Install if rolls_back || operation.undo_to.is_none() => None,
-        OperationKind::Install => Some(group.history.get(&operation.plugin)?.last()?.release),
-        // A node fits its declarative file in the same reload.
-        OperationKind::Upgrade if group.configs.in_files => None,
-        OperationKind::Upgrade if rolls_back => {
-            // Nodes that ran an older release may have dropped the fields that it does not know.
-            let may_have_dropped = operation.policy.purpose.goes_back()
-                && !operation.dispatched_nodes(&[StepKind::Restore]).is_empty();
-            may_have_dropped.then_some(operation.release)
+        OperationKind::Install => operation.undo_to.is_some() && !is_rolling_back,
+        // A node has already fitted its declarative file, in the reload that changed the release.
+        OperationKind::Upgrade if group.configs.in_files => false,
+        OperationKind::Upgrade if is_rolling_back => has_loaded_older_release(operation),
+        // The new release may have another schema.
+        OperationKind::Upgrade => true,
+    }
+}
+
+/// Whether the operation is a downgrade or undo that reached some nodes before it rolled back.
+/// These nodes may have dropped the fields that the older release does not know.
+fn has_loaded_older_release(operation: &Operation) -> bool {
+    operation.policy.purpose.goes_back()
+        && !operation.dispatched_nodes(&[StepKind::Restore]).is_empty()
+}
+
+/// Finds the release that the nodes ran before their present one. Agents need its schema, to tell
+/// the fields that the plugin has just gained from drift.
+fn find_replaced_release(group: &Group, operation: &Operation) -> Option<Digest> {
+    match operation.kind {
+        OperationKind::Remove => Some(operation.release),
+        OperationKind::Install => {
+            let undone_removal = group.history.get(&operation.plugin)?.last()?;
+            Some(undone_removal.release)
         }
+        // A rollback replaces the operation's own release.
+        OperationKind::Upgrade if operation.phase == Phase::RollingBack => Some(operation.release),
         OperationKind::Upgrade => operation.previous,
     }
 }
@@ -143,6 +167,7 @@ pub(in crate::state) fn end_operation(state: &mut ClusterState, operation: &Oper
     };
     let plugin = operation.plugin.to_string();
     group.configs.finishing.remove(&plugin);
+
     if state.feature_level >= Level::FIVE
         && let Some(at) = reinstalled_at(group, &plugin)
     {
@@ -152,6 +177,7 @@ pub(in crate::state) fn end_operation(state: &mut ClusterState, operation: &Oper
             ..
         } = &mut group.configs;
         reinstalled.insert(plugin, at);
+        // Keep the map small: it matters only for plugins that a kept revision configures.
         reinstalled.retain(|plugin, _| {
             revisions
                 .iter()

@@ -1,11 +1,15 @@
-//! `abort`: returns to the state before the operation. A removal that has changed nothing yet just
-//! ends. Later it restores what it took away. Once it has begun to delete files, it cannot be
-//! aborted.
+//! Applies `kctl operation abort`, which returns to the state before the operation.
 //!
-//! A removal has changed nothing if it has recorded no entity and disabled no node. Otherwise the
-//! nodes get the plugin back, those with an Admin API last. Then the step *attach* re-creates the
-//! recorded entities. The applier gets a new grant without deletions, and attaching begins once it
-//! has reported under that grant.
+//! An install or upgrade rolls back. For a removal, it depends on how far it has got:
+//!
+//! - If it has recorded none of the plugin's configurations (*entities*) for deletion and has
+//!   disabled no node, it just ends.
+//! - Later, the nodes get the plugin back, those with an Admin API last. Then the step *attach*
+//!   re-creates the recorded entities. The node that deletes them, the *applier*, first gets a task
+//!   without deletions under a new grant, and attaching begins once it has reported on that task.
+//! - Once it has begun to delete files, it cannot be aborted.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeSet;
 
@@ -88,6 +92,7 @@ pub(in crate::state) fn roll_back(
     let awaits_declarative_files = state.has_configs_in_files(&operation.group)
         && configs::has_managed_configs(state, operation);
     let ends_at_once = steps.is_empty() && !awaits_declarative_files;
+
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
     operation.interventions.aborted = cause == RollbackCause::Abort;

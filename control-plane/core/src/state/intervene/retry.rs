@@ -64,17 +64,20 @@ fn is_valid_retry(operation: &Operation, from: usize, steps: &[Step]) -> bool {
     if steps.len() != remaining_steps.len() {
         return false;
     }
-    steps
-        .iter()
-        .zip(remaining_steps)
-        .enumerate()
-        .all(|(index, (new, old))| {
-            let mut entries = new.nodes.values().zip(old.nodes.values());
-            is_pending_copy(new, old)
-                && entries.all(|(entry, old_entry)| {
-                    **entry == NodeStep::default() || (index == 0 && entry == old_entry)
-                })
-        })
+    let mut pairs = steps.iter().zip(remaining_steps).enumerate();
+    pairs.all(|(index, (new, old))| {
+        let is_interrupted_step = index == 0;
+        is_pending_copy(new, old) && has_valid_entries(new, old, is_interrupted_step)
+    })
+}
+
+/// Whether each node starts over in `new`, or has its entry of `old` where that is allowed.
+fn has_valid_entries(new: &Step, old: &Step, may_keep_entries: bool) -> bool {
+    let mut pairs = new.nodes.values().zip(old.nodes.values());
+    pairs.all(|(entry, old_entry)| {
+        let starts_over = **entry == NodeStep::default();
+        starts_over || (may_keep_entries && entry == old_entry)
+    })
 }
 
 fn is_pending_copy(new: &Step, old: &Step) -> bool {

@@ -42,7 +42,7 @@ pub struct Admission {
 pub struct SealedAuthority {
     /// PEM.
     pub certificate: String,
-    /// PEM: see `kctl_net::tls::Authority::cross`.
+    /// PEM: this authority as certified by the previous one; see `kctl_net::tls::Authority::cross`.
     pub cross: String,
     pub key: Vec<u8>,
     pub since: Timestamp,

@@ -38,7 +38,9 @@ pub enum AccessChange {
         id: String,
         hash: Digest,
         subject: String,
+        /// Identifies the agent's installation, if the subject is a node.
         installation: Option<Digest>,
+        /// Hash of the request for the certificate, so that a retry counts as no further use.
         key: Digest,
     },
     /// Like [`Self::Redeem`], for an ephemeral node. Its nonce names `group`, so no admission is
@@ -66,6 +68,7 @@ impl AccessChange {
         }
     }
 
+    /// The verb of the audit record.
     pub(in crate::state) fn verb(&self) -> &'static str {
         match self {
             Self::Secure { .. } => "access.secure",
@@ -79,6 +82,7 @@ impl AccessChange {
         }
     }
 
+    /// The detail of the audit record, as all members of feature level `level` word it.
     pub(in crate::state) fn detail(&self, level: Level) -> String {
         match self {
             Self::Secure { id, token, .. }

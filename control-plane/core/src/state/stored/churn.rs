@@ -13,7 +13,7 @@ use super::operation::Operation;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Churn {
-    /// Nodes that finished steps name, but that have gone since.
+    /// Nodes that took part in a finished step, and have gone since.
     pub departed: BTreeSet<NodeId>,
     /// Nodes that ended unexpectedly after a wave told them to load the release, with the index of
     /// that wave's step. The release may have killed them.

@@ -2,6 +2,9 @@
 //!
 //! In a command, `step` and `from` are the index of the step that the leader saw as the current
 //! one. `apply` rejects the command if the operation has moved on since.
+//!
+//! An *entity* is a plugin configuration in Kong, and the *applier* is the node that changes
+//! entities. A *barrier* is the check that ends a step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,8 +60,8 @@ pub enum Command {
     },
     /// A majority of members holds the artifact.
     RegisterRelease { release: Release },
-    /// Already expanded into steps by the leader, so that members of different versions cannot
-    /// expand differently.
+    /// Starts an operation. The leader has already expanded it into steps, so that members of
+    /// different versions cannot expand it differently.
     StartOperation { operation: Box<Operation> },
     /// Starts all of these operations, or none.
     StartBatch { operations: Vec<Operation> },

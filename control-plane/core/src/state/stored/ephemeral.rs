@@ -1,4 +1,5 @@
-//! The commands with which an ephemeral node arrives, falls silent and is forgotten.
+//! The commands with which an *ephemeral* node, such as a pod, arrives, falls silent and is
+//! forgotten.
 //!
 //! [`crate::state::ephemeral`] has the rules that change this data.
 
@@ -23,6 +24,7 @@ pub enum EphemeralChange {
     /// Operations go on without the silent node.
     Excuse {
         start: AgentStart,
+        /// The node has probably ended or not started yet, rather than being cut off.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_absent: bool,
     },
@@ -35,6 +37,7 @@ pub enum EphemeralChange {
 pub struct EphemeralAgent {
     pub group: GroupName,
     pub start: AgentStart,
+    /// How long the node may be silent until it is forgotten.
     pub forget_after_ms: u64,
     /// Plugins whose files kctl put on the node, or is about to.
     pub plugins: BTreeSet<PluginName>,
@@ -43,7 +46,9 @@ pub struct EphemeralAgent {
 /// One start of one installation of an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentStart {
+    /// The random id of the installation.
     pub nonce: String,
+    /// The number of the start, which grows with each restart.
     pub boot: u64,
 }
 

@@ -21,10 +21,11 @@ pub struct Revision {
     pub kind: OperationKind,
     /// The revision that this one brought back.
     pub undo_to: Option<u32>,
-    /// Of a removal: what was removed.
+    /// The release that the operation installed or removed.
     pub release: Digest,
     pub version: String,
     pub method: Method,
+    /// Agents set the nginx directives that the release needs.
     pub set_nginx: bool,
     pub target: Target,
     pub at: Timestamp,

@@ -433,7 +433,7 @@ impl ClusterState {
             .filter(move |(_, record)| &record.group == group)
     }
 
-    /// Whether the node is registered and [stays](Node::stays).
+    /// Whether the node is registered and [stays](Node::is_staying).
     pub fn is_staying(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(Node::is_staying)
     }
@@ -456,7 +456,7 @@ impl ClusterState {
             .is_some_and(|record| record.hold.is_some())
     }
 
-    /// Nodes of a group that [stay](Node::stays), in order of their ids.
+    /// Nodes of a group that [stay](Node::is_staying), in order of their ids.
     pub fn staying_nodes_of<'a>(
         &'a self,
         group: &'a GroupName,
@@ -512,6 +512,7 @@ impl ClusterState {
     /// have deleted any: then the configuration is in files on the nodes.
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
+        // If all ephemeral nodes have gone, nothing tells whether they had a datastore.
         let have_all_gone = operation.churn.is_some() && nodes().next().is_none();
         !operation.entities.is_empty()
             && (have_all_gone || nodes().any(|(_, record)| !record.facts.datastore.is_empty()))

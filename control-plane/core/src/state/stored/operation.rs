@@ -144,7 +144,10 @@ impl Step {
             phase: StepPhase::Pending,
             started_at: None,
             finished_at: None,
-            nodes: nodes.into_iter().map(|n| (n, fresh.clone())).collect(),
+            nodes: nodes
+                .into_iter()
+                .map(|node| (node, fresh.clone()))
+                .collect(),
             summary: String::new(),
             checked: None,
             forgotten: 0,
@@ -369,9 +372,11 @@ impl Operation {
             .any(|step| step.kind == StepKind::Attach && step.started_at.is_some())
     }
 
-    /// The applier's current work. It scans from the detach step until files are deleted, so that a
-    /// re-created entity is found at once. It also scans from the moment a removal is aborted: its
-    /// answer proves that it has stopped deleting before anything is re-created.
+    /// What the applier does with entities now; `None` if the operation needs no applier.
+    ///
+    /// It scans from the detach step until files are deleted, so that a re-created entity is found
+    /// at once. It also scans from the moment a removal is aborted: its answer proves that it has
+    /// stopped deleting before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current_step()?;
         let will_attach = self.steps[self.cursor..]

@@ -93,8 +93,11 @@ pub fn opens_at(windows: &[Window], now: Timestamp) -> Option<Timestamp> {
 }
 
 fn invalid(text: &str) -> Fault {
-    Fault::new(Code::WINDOW_INVALID, format!("{text:?} is not a maintenance window"))
-        .hint("give days, begin, end and optionally an offset from UTC: \"Mon-Fri 22:00-04:00\", \"Sat,Sun 00:00-24:00\", \"daily 01:30-05:00 +02:00\"")
+    let message = format!("{text:?} is not a maintenance window");
+    Fault::new(Code::WINDOW_INVALID, message).hint(
+        "give days, begin, end and optionally an offset from UTC: \"Mon-Fri 22:00-04:00\", \
+         \"Sat,Sun 00:00-24:00\", \"daily 01:30-05:00 +02:00\"",
+    )
 }
 
 impl FromStr for Window {
@@ -116,6 +119,7 @@ fn parse_window(text: &str) -> Option<Window> {
     if words.next().is_some() || from == DAY_MINUTES {
         return None;
     }
+
     let minutes = if to > from {
         to - from
     } else {
@@ -223,6 +227,7 @@ mod tests {
     /// Saturday 2026-11-21 00:00 UTC.
     const SATURDAY: u64 = 1_795_219_200_000;
 
+    /// The time so long after [`SATURDAY`].
     fn at(hours: i64, minutes: i64) -> Timestamp {
         Timestamp(
             (i64::try_from(SATURDAY).unwrap() + (hours * 60 + minutes) * MINUTE_MS).unsigned_abs(),
@@ -305,6 +310,7 @@ mod tests {
             (rng_state >> 33) % below
         };
         for _ in 0..20_000 {
+            // Any days, begin and length, with an offset from -12:00 up to +14:00.
             let window = Window {
                 days: u8::try_from(1 + random_below(127)).unwrap(),
                 from: u16::try_from(random_below(1440)).unwrap(),

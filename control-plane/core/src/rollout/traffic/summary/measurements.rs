@@ -101,7 +101,9 @@ fn find_gaps(node: &JudgedNode<'_>) -> Vec<Gap> {
             cause: "no readable access log",
         });
     }
-    if since.readings + since.waited_ms + baseline.readings == 0 {
+    // Latency is estimated from the agent's readings of Kong's status, and from its waits for them.
+    let is_latency_unknown = since.readings + since.waited_ms + baseline.readings == 0;
+    if is_latency_unknown {
         gaps.push(Gap {
             effect: "time not measured",
             cause: "no Status or Admin API",

@@ -1,7 +1,8 @@
 //! Finds workers that crash since a change.
 //!
-//! If no worker crashed before, neither here nor on the peers, a single crash is clear harm.
-//! Otherwise the crashes must be several times as frequent.
+//! The node is compared with its *baseline*, its own last minute before the change, and with its
+//! *peers*, the nodes that did not get the change. If no worker crashed there, a single crash is
+//! clear harm. Otherwise the crashes must be several times as frequent.
 
 use kctl_shared::plural;
 use kctl_shared::timeline::Counts;

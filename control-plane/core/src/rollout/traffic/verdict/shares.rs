@@ -9,7 +9,9 @@
 //!    other is *suspected*.
 //! 5. **Wording.** Put the figures into a sentence.
 //!
-//! [`super::statistics`] explains the test of significance.
+//! Only a clear rise stops a change; a suspected one makes the leader watch for longer. The counts
+//! come in *slices* of time, which grow with age. [`super::statistics`] explains the test of
+//! significance.
 
 use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
@@ -33,8 +35,8 @@ const MIN_ERRORS_TO_PROVE: u64 = 5;
 /// only a drastic failure exceeds it.
 const PRESUMED_BASELINE: Share = Share { hits: 5, total: 20 };
 
-/// The slices of peers have other bounds, so their window begins earlier by its length divided by
-/// this. That is half a slice: a slice is up to a third of its age long.
+/// The peers' window begins earlier than the node's, by its length divided by this, because their
+/// slices have other bounds. That is half a slice: a slice is up to a third of its age long.
 const PEER_WINDOW_SLACK_DIVISOR: u64 = 6;
 /// A rise on the peers explains a rise of this many times its size. The two are never equal,
 /// because bursts of requests weigh the moments of an outage differently on each node.
@@ -303,6 +305,7 @@ impl Evidence<'_> {
             .is_significantly_above(expected, self.choose_significance_against_peers())
     }
 
+    /// Chooses how sure it must be that the node does worse than its peers.
     fn choose_significance_against_peers(&self) -> Significance {
         if self.change.peers.is_empty() {
             return Significance::Waived;

@@ -77,6 +77,8 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
     if !is_lasting && !is_slow_now(change, &baseline) {
         return None;
     }
+
+    // Report the last window. For lasting slowness, it ends where the peers' reports do.
     let window = if is_lasting {
         change.comparable_history().last(WINDOW_MS)
     } else {
@@ -126,8 +128,9 @@ impl Baseline {
             return None;
         }
 
-        // Long-lived connections would have kept old workers alive. Without those, the readings
-        // stayed high because of clients that never pause.
+        // Readings that never fall come from long-lived connections, or from clients that never
+        // pause. Long-lived connections keep old workers alive after a reload. So if those workers
+        // have exited and requests still end, everything in flight was ordinary traffic.
         let is_all_ordinary = has_lost_long_lived_connections(node, at)
             && change.comparable_history().last(WINDOW_MS).requests > 0;
         let long_lived_connections = if is_all_ordinary {
@@ -199,10 +202,13 @@ impl Baseline {
             (self.counts.requests * window.ms) as f64 / self.counts.ms.max(1) as f64;
         let missing_requests = expected_requests - window.requests as f64;
         if missing_requests < THROUGHPUT_DROP * expected_requests {
+            // Throughput holds.
             STRAY_REQUESTS + variation
         } else if missing_requests < THROUGHPUT_DEVIATIONS * expected_requests.sqrt() {
+            // Throughput has dropped, but perhaps by chance.
             STRAY_REQUESTS_AT_LOW_THROUGHPUT + variation
         } else {
+            // Throughput has clearly dropped.
             STRAY_REQUESTS_AT_LOW_THROUGHPUT
         }
     }

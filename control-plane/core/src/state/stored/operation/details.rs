@@ -39,6 +39,7 @@ impl Step {
                     *entry = cached.after.clone();
                 }
                 _ => {
+                    // This clone makes `make_mut` copy the entry, so `before` stays unchanged.
                     let before = entry.clone();
                     edit(Arc::make_mut(entry), change.clone());
                     last = Some(CachedEdit {
@@ -58,10 +59,10 @@ impl Step {
         let shared = std::mem::take(&mut self.nodes)
             .into_iter()
             .map(|(node, entry)| {
-                let entry = last
-                    .take()
-                    .filter(|previous| *previous == entry)
-                    .unwrap_or(entry);
+                let entry = match last.take() {
+                    Some(previous) if previous == entry => previous,
+                    _ => entry,
+                };
                 last = Some(entry.clone());
                 let node = names
                     .get_key_value(&node)
@@ -91,6 +92,7 @@ impl Operation {
             .take()
             .map(|churn| churn.departed)
             .unwrap_or_default();
+
         for step in &mut self.steps {
             // Ephemeral nodes that have gone are dropped first, so that they are not counted.
             step.nodes

@@ -144,8 +144,8 @@ impl Operation {
 
     /// Every node has failed or was excused.
     fn has_no_node_left(&self) -> bool {
-        let unserved = self.missed_nodes();
-        self.nodes().iter().all(|node| unserved.contains(node))
+        let missed_nodes = self.missed_nodes();
+        self.nodes().iter().all(|node| missed_nodes.contains(node))
     }
 
     /// The nodes whose latest verdict is a failure or an excuse. The steps of a rollback do not
@@ -211,10 +211,13 @@ impl Operation {
     /// Whether the removal has to stop after step `index`. A person is asked only once, even if a
     /// re-created entity makes the removal start over.
     fn has_to_stop_after(&self, index: usize) -> bool {
-        self.is_stop_point(index)
-            && !(0..index).any(|earlier| {
-                self.steps[earlier].phase == StepPhase::Done && self.is_stop_point(earlier)
-            })
+        if !self.is_stop_point(index) {
+            return false;
+        }
+        let has_stopped_before = (0..index).any(|earlier| {
+            self.steps[earlier].phase == StepPhase::Done && self.is_stop_point(earlier)
+        });
+        !has_stopped_before
     }
 
     /// Whether step `index` is the last wave of the kind that [`Policy::stop_after`] names.

@@ -7,6 +7,9 @@
 //!
 //! `world`, `people` and `pods` are fixtures; read the top of `core/world.rs` first. This file
 //! tests the plain course of installs and removals, and each other module tests one topic.
+//!
+//! `World::new(seed, nodes)` makes the group, `run(n)` lets `n` rounds of 250 ms pass, and `finish`
+//! runs the operation to its end. An *entity* is one of the plugin's configurations in Kong.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -60,6 +63,7 @@ fn seeds() -> Vec<u64> {
 fn operations_end_after_chaos() {
     let mut fault_counts = BTreeMap::<Fault, usize>::new();
     for seed in seeds() {
+        // Three to seven nodes.
         let mut world = World::new(seed, 3 + (seed % 5) as usize);
         world.install("1.0.0");
         world.run_chaos(300);
@@ -69,6 +73,7 @@ fn operations_end_after_chaos() {
             "seed {seed}: {:#?}",
             world.operation()
         );
+
         if world.phase() == Phase::Succeeded {
             world.create_entity();
             world.remove();
@@ -155,10 +160,13 @@ fn a_re_created_entity_is_deleted_before_files_are() {
     world.install("1.0.0");
     world.finish();
     world.create_entity();
+
+    // A person configures the plugin again after the removal has deleted its first entity.
     world.remove();
     world.run_until_first_wave_disabled();
     world.create_entity();
     world.finish();
+
     assert_eq!(world.phase(), Phase::Succeeded);
     let detaches = world.operation().steps_of(StepKind::Detach).count();
     assert!(detaches >= 2, "{:#?}", world.operation());
@@ -245,6 +253,8 @@ fn two_plugins_of_a_group_cannot_bring_different_versions_of_a_module() {
     let mut world = World::new(1, 2);
     world.install("1.0.0");
     world.finish();
+
+    // The installed plugin is `golden`. A second plugin, `other`, brings each of these modules.
     let state = world.state_with_module("resty/foo.lua", "a");
     for (module, content, is_conflict) in [
         ("resty/foo.lua", "a", false),

@@ -1,5 +1,8 @@
 //! Tests batches: operations that begin together or not at all, and then all succeed or all roll
 //! back.
+//!
+//! [`World`] only supplies a state and a template for operations here. The plugins of a batch are
+//! `a`, `b` and `c`. `SUPERSEDED` rejects a command that the present state does not allow.
 
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::rollout::{self, runbook};
@@ -133,6 +136,8 @@ fn a_request_id_cannot_be_reused_for_other_plugins() {
         },
     )
     .unwrap();
+
+    // The same batch again, now with a second plugin.
     let more = Command::StartBatch {
         operations: batch_operations,
     };

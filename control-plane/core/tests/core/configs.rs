@@ -1,5 +1,7 @@
 //! Tests managed plugin configurations: their revisions, the one node that writes them to Kong, and
 //! the watch on traffic afterwards.
+//!
+//! The leader gives the task of writing to node 0, as long as that node can do it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +40,7 @@ struct Cluster {
     index: u64,
 }
 
+/// A revision with one configuration, of the plugin `cors`.
 pub fn revision(number: u32) -> ConfigRevision {
     ConfigRevision {
         number,
@@ -213,6 +216,7 @@ fn run_watch(report_offset: u64, answers: impl Fn(u64) -> Counts) -> WatchOutcom
             cluster.report_done(0, BTreeMap::new());
         }
 
+        // Node 0 measures one more slice, and reports its timeline now and then.
         cluster.now = cluster.now.plus_ms(SLICE_MS);
         let second = slice_number / SLICES_PER_SECOND;
         let mut counts = answers(second);
@@ -244,6 +248,8 @@ fn run_watch(report_offset: u64, answers: impl Fn(u64) -> Counts) -> WatchOutcom
 
 #[test]
 fn harm_is_found_although_the_workers_get_a_revision_at_the_last_moment() {
+    // Kong gets the revision in second 20, and its workers only in second 30. The denials of the
+    // first seconds are earlier trouble that must not hide the new one.
     let denied = run_watch(0, |second| match second {
         ..3 | 30.. => denials(15),
         _ => successes(15),
@@ -251,6 +257,7 @@ fn harm_is_found_although_the_workers_get_a_revision_at_the_last_moment() {
     assert!(denied.is_worse, "{denied:?}");
     assert!(denied.checked.contains("were 4xx"), "{denied:?}");
 
+    // The same with 6 % of 5xx.
     let failing = run_watch(0, |second| match second {
         ..30 => successes(50),
         _ => Counts {
@@ -263,6 +270,8 @@ fn harm_is_found_although_the_workers_get_a_revision_at_the_last_moment() {
 
 #[test]
 fn a_denial_is_reported_although_requests_began_to_succeed_just_before_it() {
+    // Early denials, a time without requests, and successes from 2 to 4 seconds before the
+    // revision. From second 24, the revision denies every request.
     for report_offset in 0..SLICES_PER_REPORT {
         for healthy_from in 16..19 {
             let denied = run_watch(report_offset, |second| match second {
@@ -334,6 +343,7 @@ fn each_healing_of_drift_gets_one_audit_record() {
             what: vec!["cors differs".into()],
         })
     };
+    // The second report repeats the first one's time, so it is about the same healing.
     for (at, records) in [(5, 1), (5, 0), (6, 1)] {
         let report = ConfigReport {
             scans: 1,
@@ -354,6 +364,7 @@ fn a_revision_waits_for_a_disconnected_data_plane_only_while_it_serves() {
     cluster.set_revision(revision(1)).unwrap();
     cluster.run_leader();
 
+    // Node 1 is the data plane, and its Kong runs.
     cluster.kong_mut(1).plane = "known".into();
     cluster.report_disconnected_plane("known");
     assert_eq!(cluster.run_leader(), 0);
@@ -440,6 +451,8 @@ fn after_a_restore_nodes_only_compare() {
 fn a_revision_that_does_not_follow_the_newest_is_rejected_and_a_retry_is_not() {
     let mut cluster = Cluster::new();
     cluster.set_revision(revision(1)).unwrap();
+
+    // Another request wants the same number.
     let late = ConfigRevision {
         request: revision(9).request,
         ..revision(1)
@@ -449,6 +462,7 @@ fn a_revision_that_does_not_follow_the_newest_is_rejected_and_a_retry_is_not() {
         Code::CONFIG_CHANGED
     );
 
+    // The first request again.
     let records = cluster.state.audit.count;
     let retry_events = cluster.set_revision(revision(1)).unwrap();
     assert!(matches!(
@@ -457,6 +471,7 @@ fn a_revision_that_does_not_follow_the_newest_is_rejected_and_a_retry_is_not() {
     ));
     assert_eq!(cluster.state.audit.count, records);
 
+    // The first request's id with another content.
     let mut other = revision(1);
     other.request.body = "another body".into();
     assert_eq!(
@@ -491,6 +506,8 @@ fn old_revisions_are_forgotten() {
     for number in 1..=30 {
         cluster.set_revision(revision(number)).unwrap();
     }
+
+    // A group keeps the newest 20.
     let kept = &cluster.state.groups[&group()].configs.revisions;
     assert_eq!(kept.len(), 20);
     assert_eq!(kept[0].number, 11);

@@ -1,5 +1,8 @@
 //! Tests that a rollout waits, and does not blame the release, while Kong cannot reach its
 //! database.
+//!
+//! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use kctl_core::rollout::traffic::verdict::measure_baseline;
 use kctl_core::state::operation::{Phase, Policy};
@@ -23,6 +26,7 @@ fn start_install(policy: Policy) -> World {
     world
 }
 
+/// Runs an install until its first wave has the release, and must stay healthy for a while.
 fn start_baking() -> World {
     let mut world = start_install(Policy::default());
     world.run_until("baking", |world| world.is_waiting_for("BAKING"));
@@ -76,6 +80,7 @@ fn past_any_deadline_the_failure_names_the_database() {
     ] {
         world.cut_database();
         world.run(40);
+        // The node deadline is longer than `run_until` waits, so skip half of it.
         world.now = world
             .now
             .plus_ms(world.operation().policy.node_deadline_ms / 2);
@@ -112,6 +117,8 @@ fn a_release_is_compared_with_the_time_before_a_long_outage() {
         outage_ms: 1_000,
         ..Counts::default()
     };
+
+    // 200 seconds of traffic, then 200 seconds of outage: far more than a baseline's minute.
     let mut timeline = Timeline::default();
     for second in 0..400 {
         let counts = if second < 200 { healthy_second } else { outage };

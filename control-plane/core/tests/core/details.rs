@@ -23,6 +23,7 @@ fn run_many_upgrades() -> (World, BTreeMap<OperationId, Operation>) {
         }
         world.install(&format!("{n}.0.0"));
         world.finish_despite_faults();
+        // This repairs the broken node for the next upgrade.
         world.finish();
         assert!(world.phase().has_ended(), "{:#?}", world.operation());
         originals.insert(world.operation().id.clone(), world.operation().clone());

@@ -1,6 +1,9 @@
 //! Tests ephemeral nodes (*pods*): what operations do when they go, which agent may take a name,
 //! and that they leave nothing behind in the state. The first pod of an install is its *canary*,
 //! the first wave.
+//!
+//! In the fixture [`Pods`], `end` makes a pod say goodbye, while `silence` only stops its reports.
+//! A *machine* is a permanent node. A *leftover* is a removed plugin that a node still has.
 
 use std::collections::BTreeSet;
 
@@ -118,6 +121,7 @@ fn the_approval_of_a_canary_that_has_gone_does_not_count_for_the_next_one() {
     pods.run_until(is_paused);
     pods.end("a", Departure::Stopped);
 
+    // The person approves the wave of `a`, but `b` takes its place and pauses again.
     let step = pods.operation().cursor;
     pods.intervene(Intervention::Promote { step });
     pods.run_until(is_paused);
@@ -221,6 +225,7 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
         pods.wait(absence_ms);
         assert_eq!(leftovers(&pods), expected_leftovers);
 
+        // The pod returns with the plugin, and is told to remove it.
         pods.arrive("b", agent);
         let spec = node_spec(&pods.state, &node("b"))
             .plugins
@@ -242,6 +247,7 @@ fn a_registered_node_with_a_plugin_from_an_outdated_spec_arrives_anew() {
         Arrival::Known
     );
 
+    // The same agent, with a plugin that the group does not have. Its spec must remove that.
     pods.arrive(
         "a",
         EphemeralAgent {
@@ -278,12 +284,15 @@ fn a_new_pod_inherits_no_dispatch_or_verdict_from_a_former_pod_of_its_name() {
 fn a_late_goodbye_removes_no_later_start() {
     let mut pods = Pods::new(&["a"]);
     let first = pods.running[&node("a")].clone();
+
+    // The first start says goodbye after its agent has restarted.
     pods.restart("a");
     assert_eq!(
         pods.say_goodbye("a", first.clone(), Departure::Crashed),
         Err(Code::SUPERSEDED)
     );
 
+    // It does so again after another pod has taken the name.
     pods.end("a", Departure::Stopped);
     pods.start("a");
     assert_eq!(
@@ -302,7 +311,8 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
         revision: Box::new(revision(1)),
     });
     pods.run_until(|pods| node_spec(&pods.state, &node("a")).configs.is_some());
-    // Now `a` is the applier, and has a lease.
+
+    // Now `a` writes the configurations, and has a lease for that.
     let connect = |pods: &Pods, name, stream| pods.decide_arrival(name, pods.new_agent(), stream);
 
     assert_eq!(
@@ -342,6 +352,7 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
         Arrival::Early(_)
     ));
 
+    // The former leader's lease and its margin are over.
     pods.now = pods.now.plus_ms(LEASE_MS);
     assert!(matches!(
         connect(&pods, "a", Stream::Closed),
@@ -355,6 +366,8 @@ fn replace_pods(pods: &mut Pods, numbers: std::ops::Range<usize>) {
     for n in numbers {
         let name = format!("pod-{n:05}");
         let former = format!("pod-{:05}", n - 2);
+
+        // Each pod joins with the token that `after_churn` has created.
         let id = "pods".into();
         let hash = Digest::of(b"token");
         let key = Digest::of(name.as_bytes());
@@ -388,6 +401,8 @@ fn replace_pods(pods: &mut Pods, numbers: std::ops::Range<usize>) {
 /// removal that still waits.
 fn after_churn(count: usize) -> Pods {
     let mut pods = Pods::new(&["pod-00000", "pod-00001"]);
+
+    // An encrypted cluster with a join token that outlasts the test, and managed configurations.
     let ttl_ms = 1 << 40;
     let purpose = TokenPurpose::Nodes {
         group: group(),

@@ -2,6 +2,9 @@
 //! decommissioning, readmission of agents, and nodes that gain or lose their Admin API.
 //!
 //! `SUPERSEDED` is the rejection of a command that was decided on an older state.
+//!
+//! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use kctl_core::desired::node_spec;
 use kctl_core::rollout::fleet::{RejectReason, find_reject_reason};
@@ -84,6 +87,7 @@ fn an_operation_waits_for_a_held_node_and_does_not_change_it() {
 
 #[test]
 fn the_deadline_of_a_held_node_does_not_run() {
+    // The 8,000 rounds below are over half an hour, far beyond the node deadline.
     let mut world = World::new(1, 3);
     world.policy.node_deadline_ms = 1_000;
     world.install("1.0.0");
@@ -195,6 +199,8 @@ fn a_rollback_does_not_wait_for_a_window() {
     world.install("1.0.0");
     world.break_node(3);
     world.run_until("enabled on the first node", |world| world.has_loaded(0));
+
+    // The world begins on a Thursday, so this window is days away.
     world
         .change_group(GroupChange::Windows(vec![
             "Mon 00:00-00:01".parse().unwrap(),
@@ -254,6 +260,8 @@ fn a_decommissioned_node_is_emptied_and_cannot_return_without_approval() {
 fn an_outdated_proof_does_not_forget_a_leaving_node() {
     let mut world = world_with_plugin(4);
     decommission(&mut world, 3);
+
+    // A proof names the agent's start and the grant that it reported under.
     let answer = |world: &World| {
         let record = &world.state.nodes[&node(3)];
         (record.boot, record.leaving_grant().unwrap())
@@ -313,6 +321,8 @@ fn a_leaving_node_is_not_forgotten_before_it_drops_a_plugin_that_is_being_remove
     decommission(&mut world, 3);
     world.run(100);
     assert!(world.has_loaded(3));
+
+    // Run the removal round by round, until the leader forgets the node.
     world.remove();
     loop {
         let had_plugin = world.has_loaded(3);
@@ -428,6 +438,7 @@ fn an_outdated_dispatch_is_rejected_for_held_and_already_dispatched_nodes() {
         step: 0,
         nodes: vec![node(n)],
     };
+
     world
         .change_node(&node(1), NodeChange::Hold { drain: false })
         .unwrap();
@@ -752,6 +763,8 @@ fn an_agent_with_a_restored_old_state_is_detected() {
     world.run_until("verified anywhere", |world| {
         first_verified_node(world).is_some()
     });
+
+    // The agent must follow at least the spec that it was verified with.
     let (id, grant) = first_verified_node(&world).unwrap();
     assert!(!has_outdated_state(&world.state, &id, grant.index));
     assert!(has_outdated_state(&world.state, &id, grant.index - 1));
@@ -807,6 +820,8 @@ fn a_readmitted_node_must_prove_again_that_it_dropped_the_plugin() {
 #[test]
 fn reconcile_retries_a_failure_outside_of_operations() {
     let mut world = world_with_plugin(3);
+
+    // A fourth node joins, and fails to load the group's plugin.
     world.join();
     world.break_node(3);
     world.run(100);
@@ -838,6 +853,7 @@ fn operations_end_after_random_changes_of_nodes() {
             }
             let n = world.rng.random_range(0..world.nodes().len());
             let id = world.nodes()[n].clone();
+            // Most rounds change no node.
             let (action, outcome) = match world.rng.random_range(0..120_usize) {
                 0 => (
                     "hold",

@@ -17,6 +17,7 @@ pub type ActionCounts = BTreeMap<&'static str, usize>;
 impl World {
     /// Intervenes like the API: expands steps from the current state, then proposes the command.
     pub fn intervene(&mut self, what: Intervention) -> Result<(), String> {
+        // Each request needs an id of its own, or it would count as a retry.
         let accepted = self.operation().interventions.notes.len();
         let id = format!(
             "request-{accepted}-{}",
@@ -33,6 +34,7 @@ impl World {
             reason: "because".into(),
             what,
         };
+
         let outcome = self.try_propose(command.clone());
         if outcome.is_ok() {
             // A retry of the request is recognised and changes nothing but the clock.
@@ -108,6 +110,7 @@ impl World {
         for _ in 0..rounds {
             let n = self.rng.random_range(0..nodes);
             let failed_only = self.rng.random_bool(0.5);
+            // Most rounds have no intervention.
             let (verb, outcome) = match self.rng.random_range(0..90_usize) {
                 0 => ("pause", self.pause()),
                 1 => ("resume", self.resume()),

@@ -55,6 +55,7 @@ pub struct Pods {
     pub target: Target,
     /// The newest operation as it was requested.
     requested: Operation,
+    /// The log index of the latest command.
     index: u64,
 }
 
@@ -185,13 +186,14 @@ impl Pods {
         let connected = stream == Stream::Open;
         let node = &node(name);
         let AgentStart { nonce, boot } = &agent.start;
+        let known_generation = 0;
         let mismatch = find_reject_reason(
             &self.state,
             node,
             nonce,
             *boot,
             self.state.generation,
-            0,
+            known_generation,
             connected,
         );
         let newcomer = Newcomer {
@@ -329,7 +331,7 @@ impl Pods {
         node_spec(&self.state, &node(name))
             .plugins
             .get(&self.plugin())
-            .is_some_and(|p| p.enabled.is_some())
+            .is_some_and(|plugin| plugin.enabled.is_some())
     }
 
     /// Lets every running agent report that it follows its spec.
@@ -347,6 +349,7 @@ impl Pods {
                     machine_kong()
                 },
                 plugins: Arc::new(plugins.collect()),
+                // Two empty scans are what a removal needs to go on.
                 task: spec.task.map(|task| EntityReport {
                     scans: 2,
                     empty_in_a_row: 2,

@@ -1,6 +1,13 @@
 //! Tests the policy of an operation (bakes, pauses, reactions to failures) and the interventions of
 //! people (pause, retry, excuse, abort): all of them together under chaos, and then each rule by
 //! itself.
+//!
+//! A wave *bakes* while it has to stay healthy, and the first wave is the *canary*. A removal
+//! deletes the plugin's configurations (*entities*); after an abort, the step *attach* re-creates
+//! them, and the removal ends as `Compensated`.
+//!
+//! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use std::collections::BTreeMap;
 
@@ -211,6 +218,8 @@ fn a_node_that_loses_its_proof_during_the_bake_fails() {
 #[test]
 fn a_baking_node_fails_if_it_stays_unready_but_not_for_a_moment() {
     let (mut world, canary) = start_baking();
+
+    // Five seconds are tolerated.
     world.make_unready(canary);
     world.run(20);
     world.assert_waits_for("NOT_READY");
@@ -218,6 +227,7 @@ fn a_baking_node_fails_if_it_stays_unready_but_not_for_a_moment() {
     world.run(10);
     world.promote().unwrap();
 
+    // The node of the second wave stays unready.
     world.run_until("in the second wave", |world| world.count_loaded() == 2);
     world.run_until("baking again", |world| world.is_waiting_for("BAKING"));
     let second_node = (0..6)
@@ -267,6 +277,8 @@ fn the_policy_decides_what_happens_without_progress() {
             ..Policy::default()
         };
         let mut world = start_install(6, 4, policy);
+
+        // One node stops reporting until the progress deadline has passed.
         world.run(2);
         world.freeze(1);
         world.run_until("stopped", |world| {
@@ -514,6 +526,7 @@ fn an_abort_with_wrong_steps_is_rejected() {
     world.run_until_first_wave_disabled();
     let from = world.operation().cursor;
     let valid_steps = runbook::abort(&world.state, world.operation());
+
     let (waves, attach) = valid_steps.split_at(valid_steps.len() - 1);
     for (flaw, steps) in [
         ("no steps", vec![]),
@@ -556,6 +569,8 @@ fn a_removal_that_deletes_files_cannot_be_aborted() {
 #[test]
 fn operations_from_before_policies_and_interventions_can_be_read() {
     let world = start_install(11, 3, Policy::default());
+
+    // Take the newer fields out of a present operation.
     let mut old = serde_json::to_value(world.operation()).unwrap();
     let operation = old.as_object_mut().unwrap();
     for field in ["interventions", "saved", "refused"] {
@@ -570,6 +585,7 @@ fn operations_from_before_policies_and_interventions_can_be_read() {
     ] {
         policy.remove(field).unwrap();
     }
+
     let read: Operation = serde_json::from_value(old).unwrap();
     assert_eq!(&read, world.operation());
     let group: Group = serde_json::from_str(r#"{"plugins": {}}"#).unwrap();

@@ -1,5 +1,12 @@
 //! Tests that every kind of operation ends correctly when single steps fail once, including the
 //! steps of its rollback, and when every command arrives twice.
+//!
+//! An install or upgrade has the steps `Stage`, `Preflight` and `Enable`, and rolls back with
+//! `Restore` and `Unstage`. A removal has `Disable` and `Purge`; after an abort it ends as
+//! `Compensated`.
+//!
+//! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use kctl_core::state::operation::StepKind::{
     Disable, Enable, Preflight, Purge, Restore, Stage, Unstage,
@@ -164,7 +171,8 @@ fn operations_end_the_same_if_everything_happens_twice() {
     }
 }
 
-/// The applier does the detach and attach steps. They fail only if the applier becomes unreachable.
+/// One node, the applier, deletes and re-creates the plugin's configurations. That fails only if
+/// the applier becomes unreachable.
 #[test]
 fn an_unreachable_applier_is_replaced() {
     for scenario in [Scenario::Remove, Scenario::AbortedRemoval] {
@@ -177,8 +185,12 @@ fn an_unreachable_applier_is_replaced() {
             .as_ref()
             .map(|applier| applier.node.to_string())
             .unwrap();
-        world.freeze(applier.trim_start_matches('n').parse().unwrap());
+
+        // Stop its agent for 30 seconds, which is longer than its lease.
+        let applier_number = applier.trim_start_matches('n').parse().unwrap();
+        world.freeze(applier_number);
         world.run(120);
+
         let successor = world
             .operation()
             .applier

@@ -2,6 +2,9 @@
 //!
 //! A removal deletes the plugin's entities (*detach*), unloads it (*disable*), and deletes its
 //! files (*purge*).
+//!
+//! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use kctl_core::rollout;
 use kctl_core::state::Command;
@@ -61,18 +64,22 @@ fn after_detach_every_node_still_has_the_plugin() {
 
 #[test]
 fn entities_created_during_the_stop_are_found_before_the_removal_continues() {
-    for (seed, step) in (0..10).flat_map(|s| [(s, StepKind::Detach), (s, StepKind::Disable)]) {
+    for (seed, step) in
+        (0..10).flat_map(|seed| [(seed, StepKind::Detach), (seed, StepKind::Disable)])
+    {
         let mut world = remove_until_paused_after(seed, step);
         let recorded_before = world.operation().entities.len();
         world.create_entity();
         world.run(50);
         world.assert_files_everywhere();
+
         world.resume().unwrap();
         // After the disable step, the removal has to start over, and stops there again.
         if step == StepKind::Disable {
             world.run_until("paused", |world| world.phase() == Phase::Paused);
             world.resume().unwrap();
         }
+
         world.finish();
         assert_eq!(world.phase(), Phase::Succeeded, "seed {seed}");
         assert_eq!(
@@ -132,7 +139,8 @@ fn a_hold_after_a_step_that_the_policy_does_not_name_is_rejected() {
     assert_eq!(world.try_propose(hold).unwrap_err(), "SUPERSEDED");
 }
 
-/// A node may be the applier of two operations, and one decision may request a new scan for both.
+/// The *Admin API fence* is the scan for entities that a removal needs before nodes without an
+/// Admin API drop the plugin. One node may scan for two operations, even under the same grant.
 #[test]
 fn a_scan_for_another_operation_does_not_pass_the_admin_api_fence() {
     let mut world = World::new(3, 4);
@@ -143,6 +151,7 @@ fn a_scan_for_another_operation_does_not_pass_the_admin_api_fence() {
     world.run_until("all have dropped it", |world| {
         world.is_waiting_for("SCANNING")
     });
+
     let applier = world.operation().applier.clone().unwrap();
     let passes_with_scan_for = |operation: &OperationId| {
         let mut fleet = world.fleet.clone();
@@ -157,7 +166,7 @@ fn a_scan_for_another_operation_does_not_pass_the_admin_api_fence() {
         let plan = rollout::plan(&world.state, &fleet, world.now);
         plan.commands
             .iter()
-            .any(|c| matches!(c, Command::AdvanceCursor { .. }))
+            .any(|command| matches!(command, Command::AdvanceCursor { .. }))
     };
     assert!(
         passes_with_scan_for(&world.current),

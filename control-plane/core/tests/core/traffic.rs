@@ -3,6 +3,9 @@
 //! A model agent reports two things, which a test sets separately: its *watch* (the requests and
 //! Lua errors since it loaded the release), and the answers that go into its timeline. `verdict.rs`
 //! tests the statistics.
+//!
+//! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};
@@ -116,6 +119,7 @@ fn pass_first_wave(world: &mut World) -> usize {
 
 #[test]
 fn a_complete_or_needless_watch_delays_no_wave() {
+    // The summary adds up the watches of all four nodes.
     for (watch, expected_summary) in [
         (watch_with(100, 0), "400 requests, no errors"),
         (watch_with(1, WATCH_MS), "4 requests, no errors"),
@@ -135,7 +139,8 @@ fn a_complete_or_needless_watch_delays_no_wave() {
         ),
         (
             watch_with_errors(""),
-            "400 requests, no errors; 12 timer errors that Kong's log assigns to no plugin, such as boom",
+            "400 requests, no errors; 12 timer errors that Kong's log assigns to no plugin, \
+             such as boom",
         ),
     ] {
         let mut world = install_with_watch(&watch, OnFailure::Rollback);
@@ -210,6 +215,7 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
         (OnFailure::Rollback, Phase::RollingBack),
         (OnFailure::Pause, Phase::Paused),
     ] {
+        // One request is missing from each watch, so that every wave waits.
         let mut world = install_with_watch(&watch_with(99, 0), on_failure);
         let canary = pass_first_wave(&mut world);
         world.set_watch(canary, watch_with_errors("golden"));
@@ -227,6 +233,7 @@ fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
         world.set_watch(canary, watch_with_errors("golden"));
         world.run_until("the pause", |world| world.phase() == Phase::Paused);
 
+        // Level 4 has these facts only inside sentences.
         let has_fields = level == Level::FIVE;
         let operation = world.operation();
         let first_wave = operation.steps_of(StepKind::Enable).next().unwrap();
@@ -261,6 +268,7 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
 
 #[test]
 fn harm_stops_at_the_first_node_unless_it_is_accepted() {
+    // Latency is estimated from the requests in flight.
     let slow = Counts {
         in_flight: 50,
         ..successes(10)
@@ -368,6 +376,8 @@ fn a_retry_compares_with_the_time_before_the_release() {
         },
     );
     world.run_until("the pause", |world| world.phase() == Phase::Paused);
+
+    // Meanwhile the errors fill the node's recent history. They must not become its baseline.
     world.run(200);
     world.retry_failed().unwrap();
     world.run_until("the next stop", |world| world.phase() != Phase::Progressing);
@@ -383,6 +393,7 @@ fn a_retry_compares_with_the_time_before_the_release() {
 
 #[test]
 fn the_summary_names_what_was_not_measured() {
+    // Requests without statuses, and without readings of latency.
     let unmeasured = Counts {
         requests: 10,
         ..Counts::default()

@@ -1,5 +1,8 @@
 //! Tests the undo of a removal, the history that it is based on, and the checks on pins and
 //! downgrades.
+//!
+//! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use kctl_core::state::history::KEPT_REVISIONS;
 use kctl_core::state::operation::{OperationKind, Phase};
@@ -35,6 +38,7 @@ fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
             Phase::Succeeded => {
                 world.assert_converged("1.0.0");
                 world.assert_entities_restored();
+                // The install, the removal and the undo.
                 assert_eq!(world.history().len(), 3);
                 assert!(
                     world
@@ -104,11 +108,14 @@ fn only_an_installed_plugin_without_a_running_operation_can_be_pinned() {
         world.pin(Some("1.0.0")).unwrap_err(),
         "PLUGIN_NOT_INSTALLED"
     );
+
+    // The first install has not finished yet.
     world.install("1.0.0");
     assert_eq!(
         world.pin(Some("1.0.0")).unwrap_err(),
         "PLUGIN_NOT_INSTALLED"
     );
+
     world.finish();
     world.remove();
     assert_eq!(world.pin(None).unwrap_err(), "PLUGIN_BUSY");

@@ -4,6 +4,9 @@
 //! A [`Scenario`] describes the traffic. A [`Rollout`] draws the nodes' timelines from it, and
 //! reloads node 0 as the first wave, then nodes 1 and 2 as the second. The leader's own rules
 //! choose the peers, judge the nodes, and end each watch.
+//!
+//! A *peer* is a node that the changed one is compared with. A *watch* is the time for which a wave
+//! waits for traffic. A timeline is a list of *slices*, each with the counts of a short time.
 
 use std::ops::Range;
 
@@ -34,6 +37,7 @@ const MAX_EXACT_POISSON_MEAN: f64 = 30.0;
 struct Service {
     client_errors: f64,
     server_errors: f64,
+    /// The latency.
     ms: f64,
 }
 
@@ -206,6 +210,7 @@ impl Rollout {
         let client_errors = draw_answers(share_without_5xx * service.client_errors);
         let successes = draw_answers(share_without_5xx * (1.0 - service.client_errors));
 
+        // By Little's law, the requests in flight are their rate times their latency.
         let in_flight = poisson(rng, requests_per_ms * service.ms) + scenario.websockets;
         let is_starting = release_age_ms.is_some_and(|age_ms| age_ms <= scenario.start_ms);
         let waited_ms = if is_starting {
@@ -333,6 +338,7 @@ fn fewer_than_one_healthy_rollout_in_a_thousand_is_stopped() {
 fn harm_of_the_documented_size_is_found_99_times_in_100() {
     let flawless = Service::default();
     let mut missed = Vec::new();
+    // Requests a second on each node, the usual service, what the release adds, and the finding.
     for (rate, usual, release, harm) in [
         (2.0, flawless, with_5xx(0.6), Harm::ServerErrors),
         (20.0, flawless, with_5xx(0.1), Harm::ServerErrors),
@@ -364,7 +370,8 @@ fn harm_of_the_documented_size_is_found_99_times_in_100() {
         };
         let found = (0..HARMFUL_ROLLOUTS).filter(is_found).count() as u64;
         println!(
-            "{found} of {HARMFUL_ROLLOUTS} at {rate} requests a second: {release:?} on top of {usual:?}"
+            "{found} of {HARMFUL_ROLLOUTS} at {rate} requests a second: \
+             {release:?} on top of {usual:?}"
         );
         if 100 * found < 99 * HARMFUL_ROLLOUTS {
             missed.push((rate, release));
@@ -410,6 +417,7 @@ fn an_outage_that_is_over_does_not_hide_harm() {
 
 #[test]
 fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
+    // The usual latency, and how many slices of its past the canary has.
     for (ms, kept_slices) in [
         (20.0, usize::MAX),
         (1_000.0, usize::MAX),
@@ -470,6 +478,7 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
 #[test]
 fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_node() {
     let outage = with_5xx(1.0);
+    // A lasting outage begins `lead_ms` before the reload.
     for (seed, lead_ms) in (0..40).zip([500, 1_000, 1_500, 2_500].into_iter().cycle()) {
         let trouble = (outage, BASELINE_MS - lead_ms..u64::MAX);
         let scenario = Scenario {
@@ -515,6 +524,7 @@ fn cold_caches_on_two_nodes_are_no_finding() {
         rollout.tick();
     }
 
+    // Alone, a cold node looks slow. A peer that is just as cold explains that.
     let node = rollout.history(0);
     let other = rollout.history(1);
     let at = Timestamp(BASELINE_MS);

@@ -70,17 +70,20 @@ pub struct World {
     agents: BTreeMap<NodeId, Agent>,
     /// The ids of the entities that Kong has.
     entities: BTreeSet<String>,
+    /// The saved copies of deleted entities.
     vault: Vault,
     /// Entities that people deleted by hand.
     deleted_by_hand: BTreeSet<String>,
     entities_created: u32,
     pub(crate) now: Timestamp,
+    /// The log index of the latest command.
     index: u64,
     pub(crate) rng: SmallRng,
     pub(crate) seed: u64,
     /// The newest operation.
     pub(crate) current: OperationId,
     waiting: Vec<WaitingOn>,
+    /// How many nodes were reinstalled, which gives each a new nonce.
     installations: u32,
     nodes_joined: usize,
     pub(crate) injected_faults: Vec<Fault>,
@@ -130,6 +133,7 @@ pub fn registration(node: &NodeId, record: Node) -> Command {
 }
 
 impl World {
+    /// A group of so many `nodes`, without the plugin. `seed` decides all random faults.
     pub fn new(seed: u64, nodes: usize) -> Self {
         let mut world = Self {
             state: ClusterState::at_supported_level(),
@@ -335,6 +339,7 @@ impl World {
             .count()
     }
 
+    /// Lets rounds of [`ROUND_MS`] pass on a reliable network.
     pub fn run(&mut self, rounds: usize) {
         for _ in 0..rounds {
             self.run_round(Network::Reliable);
@@ -470,6 +475,7 @@ impl World {
         let status = agent.status();
 
         let report = self.fleet.reports.entry(node.clone()).or_default();
+        // Note since when the scans of the present task have found no entity.
         if let Some(task) = &status.task {
             let is_same_task = report
                 .status

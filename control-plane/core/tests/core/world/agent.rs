@@ -1,5 +1,8 @@
 //! A model of the node agent and its Kong. Like the real agent, it works towards its spec in small
 //! steps, and does not try again under a grant that has failed.
+//!
+//! A *grant* identifies the leader's decision behind a spec. An *entity* is one of the plugin's
+//! configurations in Kong, and a release is *staged* if its files are on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +47,7 @@ pub struct Agent {
     pub lacks_database: bool,
     /// The node has lost the plugin, and does not load it again until it gets another grant.
     pub lost: bool,
+    /// The grant under which it was lost.
     lost_under: Option<Grant>,
     /// The agent neither acts nor reports.
     pub frozen: bool,
@@ -127,6 +131,7 @@ impl Agent {
             vault.saved.extend(ids);
         }
 
+        // Of the missing entities that the task wants back, Kong refuses those without a route.
         let mut restorable = Vec::new();
         report.refused.clear();
         for id in task.attach.difference(entities) {
@@ -153,7 +158,8 @@ impl Agent {
             return;
         }
         if self.lost {
-            if *self.lost_under.get_or_insert(spec.grant) == spec.grant {
+            let lost_under = *self.lost_under.get_or_insert(spec.grant);
+            if lost_under == spec.grant {
                 return;
             }
             self.lost = false;

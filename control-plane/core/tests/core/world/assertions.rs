@@ -78,7 +78,7 @@ impl World {
             let loaded = agent.loaded.as_ref().map(|loaded| &loaded.method);
             assert_eq!(loaded, Some(method), "seed {}: {node}", self.seed);
             assert!(
-                agent.staged.iter().all(|s| &s.method == method),
+                agent.staged.iter().all(|release| &release.method == method),
                 "seed {}: {node}",
                 self.seed
             );
@@ -87,7 +87,7 @@ impl World {
 
     pub fn assert_files_everywhere(&self) {
         assert!(
-            self.agents.values().all(|a| !a.staged.is_empty()),
+            self.agents.values().all(|agent| !agent.staged.is_empty()),
             "seed {}",
             self.seed
         );

@@ -52,6 +52,7 @@ impl World {
         }
     }
 
+    /// Draws the fault of one round. Most rounds have none.
     fn draw_fault(&mut self) -> Option<Fault> {
         let is_removal = self.operation().kind == OperationKind::Remove;
         match self.rng.random_range(0..60) {
@@ -166,6 +167,8 @@ impl World {
             ..self.state.nodes[node].clone()
         };
         let register = registration(node, record);
+
+        // The new installation is rejected until a person approves it.
         assert_eq!(
             self.try_propose(register.clone()).unwrap_err(),
             "NODE_ID_IN_USE"

@@ -67,6 +67,8 @@ impl World {
             error: None,
             steps
         }));
+
+        // `apply` must have added the new node to the steps.
         let newest = node(self.nodes_joined - 1);
         for kind in [StepKind::Disable, StepKind::Purge] {
             let mut steps = self
@@ -192,6 +194,7 @@ impl World {
         ["1", "25%", "100%"].map(str::to_owned).to_vec()
     }
 
+    /// Builds the operation as the API would, starts it, and makes it the current one.
     fn start_operation(
         &mut self,
         kind: OperationKind,
@@ -259,6 +262,7 @@ impl World {
             operation: Box::new(operation),
         };
         assert!(self.propose(command.clone()));
+
         // A retry is recognised and changes nothing.
         let before = self.state.clone();
         assert!(self.propose(command));

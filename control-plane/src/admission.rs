@@ -93,8 +93,9 @@ impl OperationRequest {
     ) -> Result<Box<Operation>, Fault> {
         let nodes = request::resolve_target(sources.state, &self.group, &self.target)?;
         let policy = policy::resolve(self.kind, self.policy, nodes.len())?;
-        // Older members would drop the check from the operation. Its result then says that there
-        // was none.
+
+        // Members below this level would drop the traffic check from the operation. So it is
+        // turned off, and the operation's result says that there was none.
         let traffic_check_level = if self.kind == OperationKind::Remove {
             Level::FOUR
         } else {

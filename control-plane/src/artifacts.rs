@@ -1,5 +1,5 @@
-//! Artifacts of releases and sealed entities: a content-addressed store on every member, outside
-//! the log.
+//! A content-addressed store on every member, outside the Raft log. It holds the archives of
+//! releases, and plugin configurations (*entities*) in encrypted form (*sealed*).
 //!
 //! An artifact counts as stored once the file and its directory are synced. A release is committed
 //! only after a majority of the voters has its artifact. A member that lacks an artifact of the
@@ -155,6 +155,7 @@ impl Artifacts {
 
     /// Asks every other member whether this one was removed from the cluster.
     pub async fn is_removed(&self) -> bool {
+        // An answer from another epoch comes from a restored copy of the cluster.
         let epoch = self.consensus.epoch();
         self.ask_peers(CountMissing::No)
             .await
@@ -232,11 +233,21 @@ impl Artifacts {
                 Ok(blob) => match self.put(digest, blob).await {
                     Ok(()) => return Ok(()),
                     Err(fault) => {
-                        tracing::warn!(member = id, %digest, %fault, "a peer sent an invalid artifact")
+                        tracing::warn!(
+                            member = id,
+                            %digest,
+                            %fault,
+                            "a peer sent an invalid artifact"
+                        )
                     }
                 },
                 Err(fault) => {
-                    tracing::debug!(member = id, %digest, %fault, "the peer did not send the artifact")
+                    tracing::debug!(
+                        member = id,
+                        %digest,
+                        %fault,
+                        "the peer did not send the artifact"
+                    )
                 }
             }
         }
@@ -252,13 +263,17 @@ impl Artifacts {
         let started_at = Instant::now();
         loop {
             let referenced = self.consensus.with_state(|state| state.artifacts());
-            // After a start, the member may not have applied the entries that name them yet.
+            // Delete nothing soon after a start: the member may not have applied the entries that
+            // refer to its files yet.
             if started_at.elapsed() > UNREFERENCED_GRACE
                 && let Err(fault) = self
                     .delete_unreferenced_sealed(referenced.clone(), UNREFERENCED_GRACE)
                     .await
             {
-                tracing::warn!(%fault, "cannot delete saved configurations that are no longer needed");
+                tracing::warn!(
+                    %fault,
+                    "cannot delete saved configurations that are no longer needed"
+                );
             }
             for digest in referenced.iter().filter(|d| !self.store.has(d)) {
                 if let Err(fault) = self.fetch_if_missing(digest).await {

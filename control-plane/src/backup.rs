@@ -4,8 +4,8 @@
 //! ```text
 //! kctl-backup.json      {"format":1,…}   marks the file as a backup
 //! state                 the state, encoded as in a snapshot
-//! artifacts/<hex>.tar   one release each; .sealed: entities that a removal deleted from Kong. If the members have a
-//!                       sealing_key_file, reading these needs its key
+//! artifacts/<hex>.tar   one release each; .sealed: entities that a removal deleted from Kong.
+//!                       If the members have a sealing_key_file, reading these needs its key
 //! manifest.json         versions, epoch, index, and the sha256 of every part before it
 //! manifest.sha256       sha256 of the manifest
 //! ```

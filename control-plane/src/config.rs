@@ -111,6 +111,8 @@ impl Config {
         let text = std::fs::read_to_string(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
         let mut config: Self = toml::from_str(&text).map_err(|e| syntax_error(path, &text, e))?;
+
+        // A join token names the members to ask, so it stands in for `join`.
         if let Some(token) = join_token(config.join_token.as_deref())?
             && config.members.len() == 1
         {
@@ -207,6 +209,7 @@ impl Config {
         let file = std::fs::metadata(path).map_err(|e| key_file_error(e.to_string()))?;
         // Kubernetes mounts a Secret for root, and lets the pod read it through a group.
         let is_mounted = file.uid() == 0 && file.gid() != 0;
+        // So such a file may be readable by its group. Any other is for its owner alone.
         let forbidden_bits = if is_mounted { 0o037 } else { 0o077 };
         if file.mode() & forbidden_bits != 0 {
             return Err(key_file_error(
@@ -216,6 +219,7 @@ impl Config {
 
         let text = std::fs::read_to_string(path).map_err(|e| key_file_error(e.to_string()))?;
         let keys: Option<Vec<_>> = text
+            // Skip a byte order mark.
             .trim_start_matches('\u{feff}')
             .split_whitespace()
             .map(|line| hex::decode(line).ok()?.try_into().ok().map(SealingKey))

@@ -41,7 +41,11 @@ pub fn prepare(dir: &Path) -> Result<(), Fault> {
     // The root of a mounted volume may belong to another user, and a member that ran there must
     // still start.
     if let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
-        tracing::warn!(dir = %dir.display(), %error, "cannot close data_dir to other users; make this user its owner");
+        tracing::warn!(
+            dir = %dir.display(),
+            %error,
+            "cannot close data_dir to other users; make this user its owner"
+        );
     }
     Ok(())
 }
@@ -66,5 +70,6 @@ pub async fn record_feature_levels(dir: &Path, consensus: &Consensus) -> Result<
         )
         .map_err(|error| io_fault(dir, &error))?;
     }
+    // Raft has shut down. A task that returned would stop the member.
     std::future::pending().await
 }

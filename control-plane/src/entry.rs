@@ -19,7 +19,7 @@ pub const DAEMON: Daemon = Daemon {
     threads: 2,
 };
 
-/// Runs the daemon; exit codes as [`Daemon::main`].
+/// Runs the daemon; exit codes as [`Daemon::run_main`].
 pub fn main(args: Vec<OsString>) -> ExitCode {
     raise_open_files();
     DAEMON.run_main(DAEMON.command(), args, |_, config, shutdown| async move {

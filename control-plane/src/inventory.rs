@@ -29,7 +29,8 @@ use crate::state::ClusterState;
 const REQUEST_QUEUE_CAPACITY: usize = 4;
 /// Limit for the names of one Kong's rocks and modules. Those of Kong 3.9 take about 50 KiB.
 const MAX_SHIPPED_BYTES: usize = 512 << 10;
-/// The detach barrier needs this many complete scans in a row that find no entity.
+/// In a removal, an agent scans Kong for configurations of the plugin (*entities*). The detach
+/// barrier needs this many complete scans in a row that find none.
 const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 #[derive(Debug)]
@@ -40,6 +41,7 @@ pub struct Inventory {
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// The reports, in the form that the planner reads.
     fleet: Fleet,
     sessions: BTreeMap<NodeId, SessionEntry>,
     /// The authority of the certificate that each agent showed last.
@@ -171,7 +173,9 @@ impl Inventory {
         now: Timestamp,
     ) -> Result<(), Fault> {
         let has_other_agent = self.lock().sessions.get(node).is_some_and(|session| {
-            session.boot > boot || (session.boot == boot && session.instance != instance)
+            let is_displaced = session.boot > boot;
+            let is_other_process = session.boot == boot && session.instance != instance;
+            is_displaced || is_other_process
         });
         if !has_other_agent {
             return Ok(());
@@ -222,6 +226,7 @@ impl Inventory {
     ) -> Result<(SessionHandle, mpsc::Receiver<Box<AgentRequest>>), Fault> {
         let mut inner = self.lock();
         if let Some(session) = inner.sessions.get(&node) {
+            // A mutant is a bug that tests plant, to prove that they detect it.
             if session.boot > boot && !Mutant::NoIncarnationCheck.is_planted() {
                 return Err(Fault::new(
                     Code::SUPERSEDED,
@@ -363,8 +368,8 @@ impl Inventory {
     /// Records that the node's agent was rejected.
     pub fn record_rejection(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
-        // The connected copy of a cloned agent has stopped. Its last report says nothing about the
-        // one that remains.
+        // If the node was cloned, its connected copy has stopped. That copy's last report says
+        // nothing about the rejected one, so the node keeps counting as cloned.
         if inner.fleet.is_cloned(node, refused.since) {
             inner.fleet.clones.insert(node.clone(), refused.since);
         }
@@ -381,6 +386,7 @@ impl Inventory {
         self.notify_watchers();
     }
 
+    /// Ends a session, unless a newer one has replaced it. The node's last report stays.
     pub fn close(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
         if inner.current_session(handle).is_some() {

@@ -83,17 +83,16 @@ pub enum MembershipChange {
 
 /// The next change, if one is due. Consensus makes one change at a time.
 pub fn next_change(view: MembershipView<'_>) -> Option<MembershipChange> {
-    if let Some(id) = view
-        .actual
-        .keys()
-        .find(|id| **id != view.me && view.is_leaving(**id))
-    {
+    // Leaving members go first, and the leader last among them.
+    let mut other_members = view.actual.keys().filter(|id| **id != view.me);
+    if let Some(id) = other_members.find(|id| view.is_leaving(**id)) {
         return Some(MembershipChange::TakeOut(*id));
     }
     if view.is_leaving(view.me) && view.actual.contains_key(&view.me) {
         return successor(view).map(MembershipChange::HandOver);
     }
 
+    // A joining member becomes a learner, and a voter once it has caught up.
     let mut joining = view
         .wanted
         .iter()
@@ -190,11 +189,13 @@ pub fn ensure_quorum_without(view: MembershipView<'_>, removed_id: u64) -> Resul
         .iter()
         .filter(|(id, member)| **id == view.me || member.reachable == Some(true))
         .count();
+    // The replicated state rejects the removal of the last voter itself.
     if reachable > remaining_voters.len() / 2 || remaining_voters.is_empty() {
         return Ok(());
     }
     let message = format!(
-        "without member {removed_id}, only {reachable} of {} would be reachable, which is not a majority",
+        "without member {removed_id}, only {reachable} of {} would be reachable, which is not a \
+         majority",
         plural::count(remaining_voters.len(), "voter")
     );
     Err(Fault::new(Code::MEMBER_QUORUM, message)

@@ -42,6 +42,7 @@ pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Mi
     // The start time alone does not exclude a replay, because the clock of the leader that wrote
     // the log may be ahead.
     while consensus.is_replaying() && applied.changed().await.is_ok() {}
+    // Mark the past as seen, without reporting it.
     consensus.with_state(|state| advance(&mut seen, state, |_, _, _| {}));
 
     while applied.changed().await.is_ok() {
@@ -68,12 +69,9 @@ fn advance(
             continue;
         }
 
-        for step in operation
-            .steps
-            .iter()
-            .take(operation.cursor)
-            .skip(before.steps)
-        {
+        // The cursor is the index of the current step.
+        let finished_steps = operation.steps.iter().take(operation.cursor);
+        for step in finished_steps.skip(before.steps) {
             on_milestone(operation, Milestone::StepOver(step), step.finished_at);
         }
         let rollback = rollback_started_at(operation);
@@ -94,6 +92,7 @@ fn advance(
         );
     }
 
+    // Forget the operations that the state has dropped.
     if seen.len() > state.operations.len() {
         seen.retain(|id, _| state.operations.contains_key(id));
     }

@@ -1,5 +1,8 @@
-//! The leader's loop: wake, plan, propose. It keeps no memory: everything it needs is in the
-//! replicated state or reported again by the agents.
+//! The leader's loop that drives rollouts.
+//!
+//! Each *round* calls the pure [`rollout::plan`] with the replicated state and the agents' reports,
+//! proposes the resulting commands, and publishes why operations wait. The loop keeps no memory:
+//! everything it needs is in the replicated state or reported again by the agents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +56,9 @@ pub async fn run(
         };
         tokio::select! {
             () = lead(&consensus, &inventory, &report, plan) => {}
-            () = consensus.wait_until_deposed() => tracing::info!("this member is no longer the leader"),
+            () = consensus.wait_until_deposed() => {
+                tracing::info!("this member is no longer the leader");
+            }
         }
         report.send_replace(Arc::default());
     }
@@ -82,15 +87,10 @@ async fn lead(
 
         let round_start = Instant::now();
         let plan = next_plan();
-        report.send_if_modified(|old| {
-            let changed = **old != plan.report;
-            if changed {
-                *old = Arc::new(plan.report);
-            }
-            changed
-        });
+        publish_report(report, plan.report);
 
         let planning_time = round_start.elapsed();
+        // `Settle` records the verdicts on nodes that have finished a step.
         let has_verdicts = plan
             .commands
             .iter()
@@ -135,15 +135,32 @@ async fn lead(
     }
 }
 
+fn publish_report(sender: &watch::Sender<Arc<WaitingReport>>, report: WaitingReport) {
+    sender.send_if_modified(|old| {
+        let changed = **old != report;
+        if changed {
+            *old = Arc::new(report);
+        }
+        changed
+    });
+}
+
 fn log_outcomes(outcomes: Vec<Result<Vec<Event>, Rejection>>, rejected_rounds: u32) {
     for outcome in outcomes {
         match outcome {
             Ok(events) => tracing::info!(?events, "applied"),
             Err(rejection) if backoff(rejected_rounds) == Some(MAX_BACKOFF) => {
-                tracing::warn!(%rejection, rejected_rounds, "the leader's commands are rejected again and again");
+                tracing::warn!(
+                    %rejection,
+                    rejected_rounds,
+                    "the leader's commands are rejected again and again"
+                );
             }
             Err(rejection) => {
-                tracing::info!(%rejection, "command rejected: an earlier log entry changed the state")
+                tracing::info!(
+                    %rejection,
+                    "command rejected: an earlier log entry changed the state"
+                )
             }
         }
     }
@@ -209,6 +226,7 @@ mod tests {
         let rejected_plan = || {
             round_sender.send(Instant::now()).unwrap();
             Plan {
+                // Every cluster has this level already, so `apply` rejects the command.
                 commands: vec![Command::RaiseFeatureLevel { level: Level::ONE }],
                 ..Plan::default()
             }

@@ -89,8 +89,14 @@ mod tests {
     #[test]
     fn an_entry_round_trips_through_a_message() {
         let entry: Entry = serde_json::from_value(json!({
-            "name": "cors", "id": "x", "scope": {"route": "r"}, "config": {"a": [1, null]}, "enabled": false,
-            "protocols": ["http"], "tags": ["t"], "ordering": {"before": {}},
+            "name": "cors",
+            "id": "x",
+            "scope": {"route": "r"},
+            "config": {"a": [1, null]},
+            "enabled": false,
+            "protocols": ["http"],
+            "tags": ["t"],
+            "ordering": {"before": {}},
         }))
         .unwrap();
         assert_eq!(super::parse_entry(&to_message(&entry)).unwrap(), entry);

@@ -174,7 +174,7 @@ impl Consensus {
     /// Opens the member's store and joins its cluster. With an empty store, the member starts the
     /// cluster that its configuration describes, or waits to join a running one. The caller must
     /// serve the returned service on the member's raft address, and end the member when
-    /// [`Self::rejected`] returns.
+    /// [`Self::wait_until_rejected`] returns.
     ///
     /// # Errors
     /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_ID_REUSED`, `MEMBER_REMOVED`,
@@ -196,8 +196,8 @@ impl Consensus {
         let log = LogStore::open(&log_dir, log_disk)?;
         let stored_index = log.last_index();
 
+        // Start openraft. Incoming messages wait until the roster lets this member take part.
         let raft_config = config.to_openraft()?;
-
         machine.ensure_not_removed()?;
         let roster = Arc::new(Roster::open(
             &state_dir,
@@ -234,11 +234,13 @@ impl Consensus {
             raft: raft.clone(),
             network: network.clone(),
         };
-        // One of several founders has to ask the others first, and they have to reach it for that.
+        // A lone founder, or a member that founds nothing, takes part at once. One of several
+        // founders must first ask the others, in the background, because they have to reach it too.
         if founders.len() <= 1 {
             introduction.take_part(&founders).await?;
         }
 
+        // Start the background tasks.
         let leadership =
             leadership::watch(raft.clone(), Duration::from_millis(config.election_ms.1));
         let proposals = propose::start(raft.clone());
@@ -268,21 +270,19 @@ impl Consensus {
         })
         .max_decoding_message_size(network::MAX_MESSAGE)
         .max_encoding_message_size(network::MAX_MESSAGE);
-        Ok((
-            Self {
-                id: config.id,
-                raft,
-                machine,
-                proposals,
-                reads,
-                catch_up,
-                roster,
-                leadership,
-                stored_index,
-                shutdown,
-            },
-            service,
-        ))
+        let consensus = Self {
+            id: config.id,
+            raft,
+            machine,
+            proposals,
+            reads,
+            catch_up,
+            roster,
+            leadership,
+            stored_index,
+            shutdown,
+        };
+        Ok((consensus, service))
     }
 
     pub fn id(&self) -> u64 {
@@ -316,6 +316,8 @@ impl Consensus {
         self.reads.wait_for_read_index().await.map(drop)
     }
 
+    /// Reads the local state under its lock, so `read` must not call this again. The state may lag
+    /// behind the cluster; see [`Self::ensure_linearizable`].
     pub fn with_state<R>(&self, read: impl FnOnce(&ClusterState) -> R) -> R {
         self.machine.with_state(read)
     }
@@ -355,6 +357,7 @@ impl Consensus {
         let voters: Vec<u64> = membership.voter_ids().collect();
         let replication = metrics.replication.as_ref();
         let heartbeats = metrics.heartbeat.as_ref();
+
         let nodes = membership.nodes().map(|(id, address)| {
             let matched = replication
                 .and_then(|by_member| *by_member.get(id)?)

@@ -82,6 +82,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         ready = identity::obtain_first_certificate(&config, &keys, ports.network.clone()) => ready?,
     }
 
+    // Open Raft, and build the parts on top of it.
     let dialer = dialer(ports.network, config.insecure).with_keys(keys.clone());
     let founders = if config.join.is_some() {
         BTreeMap::new()
@@ -97,10 +98,12 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let authorizer = Authorizer::new(consensus.clone(), &config);
     if !authorizer.requires_credentials() {
         tracing::warn!(
-            "connections are not encrypted and need no credentials; to change that: kctl cluster encrypt"
+            "connections are not encrypted and need no credentials; to change that: kctl cluster \
+             encrypt"
         );
     }
 
+    // Start the background tasks.
     let mut tasks = Tasks {
         running: JoinSet::new(),
         shutdown: shutdown.clone(),
@@ -111,6 +114,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let (health, health_service) = tonic_health::server::health_reporter();
     tasks.spawn_cancellable(report_health(health, consensus.watch_leadership()));
 
+    // Start the three servers.
     let auth = AuthLayer {
         authorizer: Arc::new(authorizer.clone()),
         forwarder: Arc::new(Forwarder {
@@ -132,7 +136,13 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let acceptor = new_acceptor(http_listener, Alpn::Http, &keys, &authorizer);
     let http_router = http_router(&config, api, public_routes, counters, authorizer);
     tasks.spawn(http::serve(http_router, acceptor, shutdown.clone()).map(Ok));
-    tracing::info!(member = config.id, grpc = %config.listen.grpc, http = %config.listen.http, started = %Timestamp::now(), "member is up");
+    tracing::info!(
+        member = config.id,
+        grpc = %config.listen.grpc,
+        http = %config.listen.http,
+        started = %Timestamp::now(),
+        "member is up"
+    );
 
     let outcome = tasks.run_until_stopped().await;
     consensus.shutdown().await;

@@ -35,7 +35,9 @@ const TICK: Duration = Duration::from_secs(1);
 pub struct StatusPublisher {
     pub consensus: Consensus,
     pub inventory: Arc<Inventory>,
+    /// Why operations wait, from the leader's last round of planning.
     pub report: watch::Receiver<Arc<WaitingReport>>,
+    /// What the members last reported to the leader about themselves.
     pub holdings: watch::Receiver<HoldingsByMember>,
     pub dialer: Dialer,
     pub keys: Keys,
@@ -85,13 +87,11 @@ impl StatusPublisher {
         })
     }
 
-    /// The members and their health. Only the leader adds expiries and warnings.
-    pub fn cluster(&self) -> ClusterView {
-        let leadership = self.consensus.watch_leadership().borrow().clone();
+    /// The members in Raft's configuration, followed by those that are about to join it.
+    fn member_views(&self, leader: Option<u64>, holdings: &HoldingsByMember) -> Vec<MemberView> {
         let me = self.consensus.id();
         let applied = self.consensus.applied_index();
         let wanted = self.consensus.with_state(|state| state.members.clone());
-        let holdings = self.holdings.borrow().clone();
         let actual = self.consensus.members();
 
         let joining = wanted
@@ -100,17 +100,19 @@ impl StatusPublisher {
         let joining: Vec<_> = joining
             .map(|(id, member)| joining_member_view(*id, &member.address))
             .collect();
+
         let members = actual.into_iter().map(|(id, member)| {
-            let state = member_state(id, &member, me, leadership.leader);
+            let state = member_state(id, &member, me, leader);
+            let role = match wanted.get(&id) {
+                Some(record) if !record.is_wanted() => MemberRole::Leaving,
+                _ if member.voter => MemberRole::Voter,
+                _ => MemberRole::Learner,
+            };
+            let report = holdings.get(&id);
             MemberView {
                 id,
                 address: member.address.grpc,
-                role: match wanted.get(&id) {
-                    Some(record) if !record.is_wanted() => MemberRole::Leaving,
-                    _ if member.voter => MemberRole::Voter,
-                    _ => MemberRole::Learner,
-                }
-                .into(),
+                role: role.into(),
                 state: state.into(),
                 applied_index: if id == me {
                     applied
@@ -119,18 +121,24 @@ impl StatusPublisher {
                 },
                 http: member.address.http,
                 raft: member.address.raft,
-                artifacts_missing: holdings.get(&id).map(|report| report.artifacts_missing),
-                version: holdings
-                    .get(&id)
+                artifacts_missing: report.map(|report| report.artifacts_missing),
+                version: report
                     .map(|report| report.version.clone())
                     .unwrap_or_default(),
-                feature_level: holdings.get(&id).map_or(0, |report| report.level.0),
+                feature_level: report.map_or(0, |report| report.level.0),
             }
         });
+        members.chain(joining).collect()
+    }
+
+    /// The members and their health. Only the leader adds expiries and warnings.
+    pub fn cluster(&self) -> ClusterView {
+        let leadership = self.consensus.watch_leadership().borrow().clone();
+        let holdings = self.holdings.borrow().clone();
         let mut view = ClusterView {
             leader: leadership.leader,
             term: leadership.term,
-            members: members.chain(joining).collect(),
+            members: self.member_views(leadership.leader, &holdings),
             epoch: self.consensus.epoch(),
             feature_level: self.consensus.with_state(|state| state.level().0),
             ..ClusterView::default()

@@ -63,16 +63,14 @@ impl Vault {
             return self.current_key().await.map(drop);
         }
 
-        // Only the stored data tells which key the members had.
+        // The state names no key, so only the stored data tells which key the members had. It is
+        // enough to have the key of one stored file.
         let mut result = Ok(());
         for digest in self.consensus.with_state(ClusterState::sealed_artifacts) {
-            let Some(id) = self
-                .artifacts
-                .get_sealed(&digest)
-                .await
-                .ok()
-                .and_then(|bytes| sealed_with(&bytes))
-            else {
+            let Ok(bytes) = self.artifacts.get_sealed(&digest).await else {
+                continue;
+            };
+            let Some(id) = sealed_with(&bytes) else {
                 continue;
             };
             result = self.find(&id).map(drop);
@@ -92,6 +90,7 @@ impl Vault {
             .consensus
             .with_state(|state| match keys::current_key_id(state) {
                 Some(_) => keys::required_file_key_id(state),
+                // Until the state names a key, the leader seals with the first one of its file.
                 None => self.file_keys.first().map(id_of),
             });
         keys::ensure_has_key(needed.as_deref(), &format!("member {member}"), key_ids)
@@ -172,11 +171,7 @@ impl Vault {
     /// # Errors
     /// `NO_QUORUM`, `ARTIFACT_STORE`.
     pub async fn seal_and_store(&self, context: &str, plaintext: &[u8]) -> Result<Digest, Fault> {
-        let bytes = Bytes::from(sealed::seal(
-            &self.current_key().await?,
-            context,
-            plaintext,
-        )?);
+        let bytes = Bytes::from(self.seal(context, plaintext).await?);
         let digest = Digest::of(&bytes);
         self.artifacts.put(&digest, bytes.into()).await?;
         self.artifacts.replicate(&digest).await?;
@@ -206,14 +201,11 @@ impl Vault {
     /// # Errors
     /// `SEALING_KEY_WRONG`.
     pub fn unseal(&self, context: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
-        sealed::open(
-            &self.find(&sealed_with(bytes).unwrap_or_default())?,
-            context,
-            bytes,
-        )
+        let key_id = sealed_with(bytes).unwrap_or_default();
+        sealed::open(&self.find(&key_id)?, context, bytes)
     }
 
-    /// Lets the cluster create its key if it has none, because only the leader can.
+    /// Creates the cluster's key if it has none. Only the leader can do that.
     ///
     /// # Errors
     /// `NO_QUORUM`, `SEALING_KEY_WRONG`.
@@ -273,7 +265,7 @@ impl Vault {
         self.find(&id)
     }
 
-    /// A rejection means that another command about the key was committed first.
+    /// Ignores a rejection, which means that another command about the key was committed first.
     async fn propose(&self, command: Command) -> Result<(), Fault> {
         let proposed = self.consensus.propose(vec![command]).await;
         proposed

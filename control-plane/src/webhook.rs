@@ -122,15 +122,14 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     });
     let reporting = async {
         while let Some(id) = ids.recv().await {
-            if is_elected(&publisher.consensus)
-                && let Some(view) = publisher.view(|sources| {
-                    sources
-                        .state
-                        .operations
-                        .get(&id)
-                        .map(|o| sources.operation_outline(o, None))
-                })
-            {
+            if !is_elected(&publisher.consensus) {
+                continue;
+            }
+            let view = publisher.view(|sources| {
+                let operation = sources.state.operations.get(&id)?;
+                Some(sources.operation_outline(operation, None))
+            });
+            if let Some(view) = view {
                 enqueue(Event::ended(&view));
             }
         }
@@ -138,8 +137,8 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     tokio::join!(following, reporting);
 }
 
-/// Whether this member won the last election. It applies its predecessor's last entries before a
-/// quorum has confirmed that.
+/// Whether this member won the last election. A new leader applies its predecessor's last entries
+/// before a quorum has confirmed it.
 fn is_elected(consensus: &Consensus) -> bool {
     consensus.watch_leadership().borrow().leader == Some(consensus.id())
 }

@@ -1,4 +1,7 @@
 //! Consensus over real TCP and real stores: acknowledged writes survive the loss of members.
+//!
+//! The members run only Raft, all in this process. `cluster.write(n)` registers a node with the
+//! number `n`, so counting a member's nodes shows which writes it has.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -24,6 +27,11 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use wait::until_async as until;
+
+/// Log entries between two snapshots, for tests that write too few to cause one.
+const NO_SNAPSHOTS: u64 = 1_000;
+/// The same for tests in which the log must be purged.
+const FREQUENT_SNAPSHOTS: u64 = 50;
 
 struct Member {
     consensus: Consensus,
@@ -208,7 +216,7 @@ async fn expect_open_to_fail(config: ConsensusConfig) -> Code {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
-    let mut cluster = Cluster::start(3, 1_000).await;
+    let mut cluster = Cluster::start(3, NO_SNAPSHOTS).await;
     let leader = cluster.leader().await;
     // With these timeouts, followers would wait for the leader's heartbeats longer than the test
     // runs.
@@ -229,6 +237,8 @@ async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
         })
         .await;
     }
+
+    // Only the followers' detection of the stopped leader can cause an election in time.
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     assert_ne!(cluster.leader().await, leader);
@@ -236,15 +246,19 @@ async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_the_loss_of_the_leader_and_a_full_restart() {
-    let mut cluster = Cluster::start(3, 1_000).await;
+    let mut cluster = Cluster::start(3, NO_SNAPSHOTS).await;
     for n in 0..20 {
         cluster.write(n).await;
     }
+
+    // Lose the leader, and write to the remaining majority.
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     for n in 20..30 {
         cluster.write(n).await;
     }
+
+    // Stop the others too, and start all three again.
     let others: Vec<_> = cluster.running.keys().copied().collect();
     for id in others {
         cluster.stop(id).await;
@@ -252,6 +266,7 @@ async fn acknowledged_writes_survive_the_loss_of_the_leader_and_a_full_restart()
     for id in 1..=3 {
         cluster.restart(id).await;
     }
+
     // Look for the leader on each attempt, because it may have been replaced.
     let consensus = until("a confirmed read", || async {
         let consensus = cluster.running[&cluster.leader().await].consensus.clone();
@@ -273,16 +288,18 @@ async fn acknowledged_writes_survive_the_loss_of_the_leader_and_a_full_restart()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_behind_the_purged_log_gets_a_snapshot() {
-    let mut cluster = Cluster::start(3, 50).await;
+    let mut cluster = Cluster::start(3, FREQUENT_SNAPSHOTS).await;
     cluster.write(0).await;
     let leader = cluster.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
     cluster.stop(away).await;
-    // More entries than the log keeps behind a snapshot.
+
+    // More entries than the log keeps behind a snapshot. They register the same seven nodes.
     let batches = 1_500_u64;
     for n in 0..batches {
         cluster.write(n % 7).await;
     }
+
     cluster.restart(away).await;
     let behind = cluster.running[&away].consensus.clone();
     until("the member to catch up", || async {
@@ -297,13 +314,14 @@ async fn a_member_behind_the_purged_log_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_nothing_is_acknowledged_or_read() {
-    let mut cluster = Cluster::start(3, 1_000).await;
+    let mut cluster = Cluster::start(3, NO_SNAPSHOTS).await;
     cluster.write(0).await;
     let leader = cluster.leader().await;
     let others: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
     for id in others {
         cluster.stop(id).await;
     }
+
     let consensus = cluster.running[&leader].consensus.clone();
     until("the leader to notice", || async {
         (!consensus.watch_leadership().borrow().is_leader).then_some(())
@@ -316,7 +334,7 @@ async fn without_a_quorum_nothing_is_acknowledged_or_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_callers_get_their_own_outcomes() {
-    let cluster = Cluster::start(1, 1_000).await;
+    let cluster = Cluster::start(1, NO_SNAPSHOTS).await;
     let leader = cluster.leader().await;
     let consensus = cluster.running[&leader].consensus.clone();
     let calls = (0..200).map(|n| {
@@ -331,6 +349,8 @@ async fn concurrent_callers_get_their_own_outcomes() {
             )
         }
     });
+
+    // The calls share log entries, yet each gets two outcomes that name its own node.
     for (n, outcomes) in futures_util::future::join_all(calls).await {
         let text = format!("{outcomes:?}");
         assert_eq!(outcomes.len(), 2, "{text}");
@@ -349,6 +369,7 @@ enum Damage {
 impl Damage {
     fn apply_to(self, file: &Path) {
         let mut bytes = std::fs::read(file).unwrap();
+        // Zeros at the end hold no data, so damage there would prove nothing.
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         match self {
             Self::Truncated => bytes.truncate(used / 2),
@@ -381,11 +402,13 @@ fn copy_stores(data_dir: &Path) -> TempDir {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_store_is_never_opened() {
     for damage in [Damage::Truncated, Damage::BitsFlipped] {
+        // A snapshot after every 10 entries puts data into both stores.
         let mut cluster = Cluster::start(1, 10).await;
         for n in 0..60 {
             cluster.write(n).await;
         }
         cluster.stop(1).await;
+
         for store in STORES {
             let copy = copy_stores(&cluster.path(1));
             damage.apply_to(&copy.path().join(store).join("db"));
@@ -410,7 +433,7 @@ async fn a_damaged_store_is_never_opened() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_belongs_to_one_member_and_one_process() {
-    let mut cluster = Cluster::start(1, 1_000).await;
+    let mut cluster = Cluster::start(1, NO_SNAPSHOTS).await;
     cluster.write(0).await;
     let config = ConsensusConfig::new(1, cluster.path(1), cluster.members.clone());
     assert_eq!(
@@ -420,6 +443,7 @@ async fn a_store_belongs_to_one_member_and_one_process() {
             .code,
         Code::STORE_IN_USE
     );
+
     cluster.stop(1).await;
     let other_member = ConsensusConfig::new(2, cluster.path(1), cluster.members.clone());
     assert_eq!(

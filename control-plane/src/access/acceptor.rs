@@ -81,6 +81,7 @@ impl Acceptor {
     pub async fn next(&mut self) -> AcceptedConnection {
         loop {
             let has_room = self.limiter.make_room();
+            // Handshakes run as tasks of their own, so that a slow client delays no other.
             tokio::select! {
                 () = tokio::time::sleep(ACCEPT_RETRY_DELAY), if !has_room => {}
                 accepted = self.listener.accept(), if has_room => match accepted {
@@ -104,7 +105,8 @@ impl Acceptor {
         }
     }
 
-    /// Begins the handshake. Returns the connection if it needs none.
+    /// Begins the handshake. Returns the connection at once if this member has no certificate, and
+    /// drops it if there are too many connections.
     fn begin_handshake(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
         let connection = Arc::new(self.limiter.register(address)?);
         let socket = AcceptedConnection {
@@ -136,6 +138,7 @@ impl Acceptor {
             tracing::warn!(%error, "cannot accept a connection");
         }
         if self.limiter.evict() {
+            // Let the task of the evicted connection close it.
             tokio::task::yield_now().await;
         } else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -222,7 +225,8 @@ async fn run_handshake(
     })
 }
 
-/// A connection, below or above TLS. It fails once it is evicted.
+/// A connection: the raw socket, or the TLS stream on top of it. Reads and writes fail once the
+/// [`ConnectionLimiter`] has evicted it.
 pub struct AcceptedConnection {
     /// The first byte, if it was read already.
     first_byte: Option<u8>,

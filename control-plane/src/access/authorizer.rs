@@ -106,18 +106,12 @@ impl Authorizer {
 
         if !self.requires_credentials() {
             mark_authenticated(peer);
-            let right = match certificate {
+            let privilege = match certificate {
                 Some(CertificateStatus::Valid(shown)) => Privilege::Machine(shown),
                 _ => Privilege::All,
             };
             let name = claimed_name(headers);
-            return Ok((
-                Caller {
-                    name,
-                    privilege: right,
-                },
-                None,
-            ));
+            return Ok((Caller { name, privilege }, None));
         }
 
         let authenticated = match (bearer_token(headers).or(fallback_token), certificate) {
@@ -126,6 +120,7 @@ impl Authorizer {
             (None, None) => Err(credentials_required()),
         };
         let caller = match authenticated.and_then(|caller| authorize(rule, caller)) {
+            // An open method needs no credentials, so invalid ones do not fail it either.
             Err(_) if rule.open => Caller {
                 name: claimed_name(headers),
                 privilege: Privilege::Anonymous,
@@ -133,24 +128,32 @@ impl Authorizer {
             result => result?,
         };
 
-        // The name of an anonymous caller is not verified, so its requests count by connection.
-        let permit = match (&caller.privilege, peer) {
-            (Privilege::Anonymous, Some(ConnectionPeer { connection, .. })) => {
-                self.request_counts.acquire(
-                    format!(
-                        "connection {} from {}",
-                        connection.number, connection.address
-                    ),
-                    MAX_CONCURRENT_ANONYMOUS_REQUESTS,
-                )?
-            }
-            _ => {
-                mark_authenticated(peer);
-                self.request_counts
-                    .acquire(caller.name.clone(), MAX_CONCURRENT_REQUESTS)?
-            }
-        };
+        let permit = self.acquire_permit(&caller, peer)?;
         Ok((caller, Some(permit)))
+    }
+
+    /// Counts a request against its caller's limit.
+    fn acquire_permit(
+        &self,
+        caller: &Caller,
+        peer: Option<&ConnectionPeer>,
+    ) -> Result<Permit, Fault> {
+        // The name of an anonymous caller is not verified, so its requests count by connection.
+        if caller.privilege == Privilege::Anonymous
+            && let Some(ConnectionPeer { connection, .. }) = peer
+        {
+            let name = format!(
+                "connection {} from {}",
+                connection.number, connection.address
+            );
+            return self
+                .request_counts
+                .acquire(name, MAX_CONCURRENT_ANONYMOUS_REQUESTS);
+        }
+
+        mark_authenticated(peer);
+        self.request_counts
+            .acquire(caller.name.clone(), MAX_CONCURRENT_REQUESTS)
     }
 
     /// The caller's certificate. It comes from the connection, or from a header if a member
@@ -164,12 +167,14 @@ impl Authorizer {
         let Some(forwarded) = headers.get(FORWARDED) else {
             return Ok(peer_certificate);
         };
+
+        // Any client could set the header, so it counts only on the connection of a current member.
         if self.requires_credentials() {
             let holder = peer_certificate
                 .and_then(|peer_certificate| peer_certificate.into_valid().ok())
                 .map(|shown| shown.holder);
-            let member = holder.filter(|holder| matches!(holder.subject, Subject::Member(_)));
-            let member = member
+            let member = holder
+                .filter(|holder| matches!(holder.subject, Subject::Member(_)))
                 .ok_or_else(|| Fault::new(Code::NOT_ALLOWED, "only members forward requests"))?;
             self.consensus
                 .with_state(|state| check_holder(state, &member))?;
@@ -217,6 +222,7 @@ impl Authorizer {
         certificate: CertificateStatus,
     ) -> Result<Caller, Fault> {
         let shown = match certificate {
+            // A node that was off for a while may still renew its expired certificate.
             CertificateStatus::Expired { shown, at, .. }
                 if rule.endpoint == RENEW_METHOD
                     && matches!(shown.holder.subject, Subject::Node(_))
@@ -226,9 +232,10 @@ impl Authorizer {
             }
             other => other.into_valid()?,
         };
-        if !METHODS_ACCEPTING_REVOKED.contains(&rule.endpoint)
-            && !BOOT_METHODS.contains(&rule.endpoint)
-        {
+
+        let must_check_revocation = !METHODS_ACCEPTING_REVOKED.contains(&rule.endpoint)
+            && !BOOT_METHODS.contains(&rule.endpoint);
+        if must_check_revocation {
             self.consensus
                 .with_state(|state| check_holder(state, &shown.holder))?;
         }
@@ -303,6 +310,7 @@ fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
             // An administrator's methods concern the whole cluster: a backup has the secrets of all
             // groups.
             (Some(Role::Admin), Some(group)) => return Err(group_not_allowed(&caller.name, group)),
+            // A rule without a role is only for machines.
             (needed, _) => needed.is_some(),
         },
         Privilege::Machine(_) if caller.node().is_some() => rule.nodes,

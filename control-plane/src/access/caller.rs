@@ -42,6 +42,7 @@ pub enum Privilege {
         /// Id and hash of the token.
         token: (String, Digest),
     },
+    /// An agent or another member.
     Machine(VerifiedCertificate),
     /// A caller without valid credentials, who may use only the open methods.
     Anonymous,
@@ -100,11 +101,8 @@ pub(super) fn credentials_required() -> Fault {
 /// # Errors
 /// `ROLE_TOO_LOW`, `CREDENTIALS_REQUIRED`, and as [`caller`].
 pub fn ensure_role(needed: Role, action: &str) -> Result<(), Fault> {
-    let Caller {
-        name,
-        privilege: right,
-    } = caller()?;
-    match right {
+    let Caller { name, privilege } = caller()?;
+    match privilege {
         Privilege::Person { role, .. } if role < needed => {
             Err(role_too_low(&name, role, needed, action))
         }
@@ -134,7 +132,8 @@ pub fn ensure_own_node(caller: &Caller, node: &str) -> Result<(), Fault> {
                 "the certificate is that of node {own}, but the request is for node {node}"
             );
             Err(Fault::new(Code::NODE_MISMATCH, message).hint(
-                "`node` in the agent's configuration must stay the same; for a new name, let it join again",
+                "`node` in the agent's configuration must stay the same; for a new name, let it \
+                 join again",
             ))
         }
         _ => Ok(()),
@@ -162,16 +161,14 @@ pub(super) fn group_not_allowed(name: &str, group: &GroupName) -> Fault {
 /// # Errors
 /// `GROUP_NOT_ALLOWED`, and as [`caller`].
 pub fn ensure_command_allowed(state: &ClusterState, command: &Command) -> Result<(), Fault> {
-    let Caller {
-        name,
-        privilege: right,
-    } = caller()?;
+    let Caller { name, privilege } = caller()?;
     let Privilege::Person {
         group: Some(group),
         token: (token_id, _),
         ..
-    } = right
+    } = privilege
     else {
+        // Only a person's token can be limited to a group.
         return Ok(());
     };
     // A person may always log out.
@@ -187,11 +184,8 @@ pub fn ensure_command_allowed(state: &ClusterState, command: &Command) -> Result
 /// # Errors
 /// `GROUP_NOT_ALLOWED`, `CREDENTIALS_REQUIRED`, and as [`caller`].
 pub fn ensure_group_allowed(group: &GroupName) -> Result<(), Fault> {
-    let Caller {
-        name,
-        privilege: right,
-    } = caller()?;
-    match right {
+    let Caller { name, privilege } = caller()?;
+    match privilege {
         Privilege::Person {
             group: Some(own), ..
         } if own != *group => Err(group_not_allowed(&name, &own)),

@@ -129,11 +129,11 @@ impl ConnectionLimiter {
     /// Registers a new, anonymous connection; `None` if there are too many connections.
     pub fn register(&self, address: IpAddr) -> Option<ConnectionPermit> {
         let mut table = self.table();
-        if table.open >= MAX_CONNECTIONS
-            || table.open_by_address.get(&address) >= Some(&MAX_CONNECTIONS_PER_ADDRESS)
-        {
+        let open_from_address = table.open_by_address.get(&address).copied().unwrap_or(0);
+        if table.open >= MAX_CONNECTIONS || open_from_address >= MAX_CONNECTIONS_PER_ADDRESS {
             return None;
         }
+
         let number = table.next;
         let eviction = Arc::<Eviction>::default();
         table.next += 1;

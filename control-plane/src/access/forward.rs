@@ -99,7 +99,8 @@ pub(super) async fn send_to_leader(
     };
     response.await.unwrap_or_else(|error| {
         let message = format!(
-            "the connection to the leader broke ({error}); the change may or may not have taken effect"
+            "the connection to the leader broke ({error}); the change may or may not have taken \
+             effect"
         );
         Fault::new(Code::NO_QUORUM, message)
             .hint("repeat the command with the same --request-id")

@@ -104,12 +104,14 @@ where
         request: Request<Body>,
         caller: Caller,
     ) -> Result<Response<Body>, Infallible> {
-        let request = if request.uri().path().ends_with("/Session") {
+        let is_agent_session = request.uri().path().ends_with("/Session");
+        let request = if is_agent_session {
             request.map(split_into_pieces)
         } else {
             request
         };
         let response = caller.scope(self.service.call(request)).await?;
+
         let fault =
             Status::from_header_map(response.headers()).map(|status| Fault::from_status(&status).0);
         Ok(match fault.filter(|fault| fault.code == Code::NOT_LEADER) {
@@ -188,6 +190,7 @@ impl hyper::body::Body for RevocableBody {
             return Poll::Ready(None);
         };
         if let Poll::Ready(fault) = revoked.as_mut().poll(cx) {
+            // gRPC ends a stream with its status in the trailers.
             self.revoked = None;
             let status = fault.to_status(None);
             let mut trailers = http::HeaderMap::new();

@@ -11,8 +11,11 @@
 //! Every member has the sealed key of the authority in its replicated state, so it renews its
 //! certificate by itself. The same background task creates the first administrator's token and
 //! those of `[node_tokens]`.
+//!
+//! A cluster is *secured* once its replicated state says that it uses certificates. If it was
+//! created without encryption, it requires credentials only later, when all machines speak TLS.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,7 +114,9 @@ pub async fn obtain_first_certificate(
     if keys.can_serve() || !config.is_encrypted() || has_store(config) {
         return Ok(());
     }
+
     let material = if config.join.is_none() {
+        // This member starts the cluster, so it signs its own certificate.
         let authority = load_or_create_authority(config)?;
         let issued = CertificateNames::from_config(config)?.certify(config.id, &authority)?;
         Material {
@@ -149,9 +154,12 @@ pub async fn obtain_first_certificate(
 /// saved, or a new one.
 fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
     let files = &config.tls;
-    if let (Some(certificate), Some(key)) = (&files.ca_file, &files.ca_key_file) {
+    if let Some(certificate) = &files.ca_file
+        && let Some(key) = &files.ca_key_file
+    {
         return Authority::from_pem(&read(certificate)?, read(key)?);
     }
+
     let path = config.data_dir.join(NEW_AUTHORITY_FILE);
     if let Some(authority) = std::fs::read(&path)
         .ok()
@@ -159,6 +167,7 @@ fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
     {
         return Ok(authority);
     }
+
     if config.members()?.len() > 1 {
         return Err(Fault::new(
             Code::CONFIG_INVALID,
@@ -177,6 +186,29 @@ fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
         )
     })?;
     Ok(authority)
+}
+
+/// The record of the first administrator's token. A token that does not come from a configured file
+/// is printed, so it is good for only one login.
+fn first_admin_record(token: &Token, configured_file: Option<&Path>) -> TokenRecord {
+    let once = configured_file.is_none();
+    let lifetime_ms = if once {
+        FIRST_LOGIN_MS
+    } else {
+        CONFIGURED_TOKEN_MS
+    };
+    let purpose = TokenPurpose::Requests {
+        role: Role::Admin,
+        group: None,
+        once,
+    };
+    TokenRecord::new(
+        token.hash(),
+        purpose,
+        "first administrator".into(),
+        Timestamp::now(),
+        lifetime_ms,
+    )
 }
 
 fn is_cluster_admin(token: &TokenRecord) -> bool {
@@ -231,6 +263,7 @@ impl MemberIdentity {
         if has_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
             return Ok(());
         }
+
         match self.authority()? {
             Some(authority) => self.issue_own_certificate(
                 &authority,
@@ -238,7 +271,8 @@ impl MemberIdentity {
                     .with_state(|state| state.access.trusted_authorities()),
             ),
             None if self.config.is_encrypted() && !self.keys.can_serve() => {
-                let message = "the configuration has https:// addresses, but this member's cluster is not encrypted";
+                let message = "the configuration has https:// addresses, but this member's \
+                    cluster is not encrypted";
                 Err(Fault::new(Code::NOT_SECURED, message).hint(
                     "keep the http:// addresses, start all members, then: kctl cluster encrypt",
                 ))
@@ -329,6 +363,8 @@ impl MemberIdentity {
                 .any(|token| is_cluster_admin(token) && token.is_valid(now));
             (state.access.required, has_admin)
         });
+
+        // An operator asks for a new token by leaving an empty file.
         let is_secured = self.consensus.with_state(|state| state.access.is_secured());
         let is_token_requested = is_secured
             && self
@@ -362,6 +398,7 @@ impl MemberIdentity {
             .consensus
             .with_state(|state| state.access.trusted_authorities());
         if trusted.is_empty() {
+            // The cluster has no authority.
             return Ok(());
         }
 
@@ -372,16 +409,18 @@ impl MemberIdentity {
                 .issuer()
                 .is_some_and(|issuer| material.chain.ends_with(issuer))
         });
-        if !has_current_issuer
+        let needs_new_certificate = !has_current_issuer
             || self.keys.needs_renewal()
-            || !CertificateNames::from_config(&self.config)?.match_certificate(&material)
-        {
+            || !CertificateNames::from_config(&self.config)?.match_certificate(&material);
+        if needs_new_certificate {
             if let Some(authority) = self.authority()? {
                 self.issue_own_certificate(&authority, trusted)?;
                 tracing::info!("renewed this member's certificate");
             }
             return Ok(());
         }
+
+        // The certificate is still good, but the settings that are stored with it may have changed.
         let always = self.needs_tls();
         if material.trusted != trusted || material.always != always {
             self.adopt(Material {
@@ -397,6 +436,8 @@ impl MemberIdentity {
     /// necessary.
     async fn create_admin_token(&self, is_secured: bool) -> Result<(), Fault> {
         self.levels.require(Level::TWO).await?;
+
+        // A new cluster also gets its authority, unless the operator provides all certificates.
         let new_authority = if is_secured || self.config.tls.cert_file.is_some() {
             None
         } else {
@@ -407,6 +448,7 @@ impl MemberIdentity {
             None => self.issuer()?,
         };
 
+        // Only the very first token can come from the configuration.
         let configured_token_file = if is_secured {
             None
         } else {
@@ -416,24 +458,7 @@ impl MemberIdentity {
             Some(path) => read(path)?.parse()?,
             None => Token::new(rand::random(), pin, Vec::new()),
         };
-        let once = configured_token_file.is_none();
-        let lifetime_ms = if once {
-            FIRST_LOGIN_MS
-        } else {
-            CONFIGURED_TOKEN_MS
-        };
-        let purpose = TokenPurpose::Requests {
-            role: Role::Admin,
-            group: None,
-            once,
-        };
-        let record = TokenRecord::new(
-            token.hash(),
-            purpose,
-            "first administrator".into(),
-            Timestamp::now(),
-            lifetime_ms,
-        );
+        let record = first_admin_record(&token, configured_token_file);
 
         let id = token.id();
         let change = if is_secured {
@@ -453,25 +478,27 @@ impl MemberIdentity {
 
         if configured_token_file.is_none() {
             // Write the token before the commit, so that a crash cannot lose it.
-            let written = write_private(
-                &self.file(ADMIN_TOKEN_FILE),
-                format!("{token}\n").as_bytes(),
-            );
-            written.map_err(|e| {
-                Fault::new(
-                    Code::IO,
-                    format!("cannot write the first administrator's token: {e}"),
-                )
-            })?;
+            self.write_admin_token(&token)?;
         }
 
         self.commit(change).await?;
+        // The authority is in the replicated state now.
         drop(std::fs::remove_file(self.file(NEW_AUTHORITY_FILE)));
 
         if configured_token_file.is_none() {
             self.print_login_command(&token, pin)?;
         }
         Ok(())
+    }
+
+    fn write_admin_token(&self, token: &Token) -> Result<(), Fault> {
+        let text = format!("{token}\n");
+        write_private(&self.file(ADMIN_TOKEN_FILE), text.as_bytes()).map_err(|e| {
+            Fault::new(
+                Code::IO,
+                format!("cannot write the first administrator's token: {e}"),
+            )
+        })
     }
 
     /// `pin` is the fingerprint of the authority in the token. Without one, the client needs a CA
@@ -484,7 +511,8 @@ impl MemberIdentity {
         };
         // The token stays out of the log, which others may read.
         println!(
-            "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} --token {token}"
+            "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} \
+             --token {token}"
         );
         Ok(())
     }

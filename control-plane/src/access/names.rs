@@ -74,7 +74,7 @@ impl CertificateNames {
         self.configured.is_subset(&hosts) && hosts.difference(&self.configured).all(is_wanted)
     }
 
-    /// A new key for the member `id`, with a certificate for these names.
+    /// Creates a key for the member `id`, and issues its certificate for these names.
     ///
     /// # Errors
     /// As [`Self::check`].

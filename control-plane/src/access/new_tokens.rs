@@ -36,8 +36,11 @@ pub async fn wait_for_token(consensus: &Consensus, token: &Token) -> Result<(), 
         () = token_replicated => Ok(()),
         caught_up = consensus.catch_up() => caught_up,
         () = tokio::time::sleep(CATCH_UP_TIMEOUT) => {
-            let message = format!("this member does not know the token {id}, and cannot catch up with a leader");
-            Err(Fault::new(Code::NO_QUORUM, message).hint("try another member, or start members until a majority runs"))
+            let message = format!(
+                "this member does not know the token {id}, and cannot catch up with a leader"
+            );
+            Err(Fault::new(Code::NO_QUORUM, message)
+                .hint("try another member, or start members until a majority runs"))
         }
     }
 }

@@ -36,49 +36,49 @@ const NOBODY: AccessRule = AccessRule {
     local: false,
 };
 
-const fn open(what: &'static str) -> AccessRule {
+const fn open(endpoint: &'static str) -> AccessRule {
     AccessRule {
-        endpoint: what,
+        endpoint,
         open: true,
         ..NOBODY
     }
 }
 
-const fn viewer(what: &'static str) -> AccessRule {
+const fn viewer(endpoint: &'static str) -> AccessRule {
     AccessRule {
-        endpoint: what,
+        endpoint,
         role: Some(Role::Viewer),
         ..NOBODY
     }
 }
 
-const fn operator(what: &'static str) -> AccessRule {
+const fn operator(endpoint: &'static str) -> AccessRule {
     AccessRule {
-        endpoint: what,
+        endpoint,
         role: Some(Role::Operator),
         ..NOBODY
     }
 }
 
-const fn admin(what: &'static str) -> AccessRule {
+const fn admin(endpoint: &'static str) -> AccessRule {
     AccessRule {
-        endpoint: what,
+        endpoint,
         role: Some(Role::Admin),
         ..NOBODY
     }
 }
 
-const fn nodes(what: &'static str) -> AccessRule {
+const fn nodes(endpoint: &'static str) -> AccessRule {
     AccessRule {
-        endpoint: what,
+        endpoint,
         nodes: true,
         ..NOBODY
     }
 }
 
-const fn members(what: &'static str) -> AccessRule {
+const fn members(endpoint: &'static str) -> AccessRule {
     AccessRule {
-        endpoint: what,
+        endpoint,
         members: true,
         local: true,
         ..NOBODY
@@ -251,8 +251,8 @@ pub const TABLE: &[AccessRule] = &[
 ];
 
 /// The row of a method or route.
-pub fn find(what: &str) -> Option<&'static AccessRule> {
-    TABLE.iter().find(|row| row.endpoint == what)
+pub fn find(endpoint: &str) -> Option<&'static AccessRule> {
+    TABLE.iter().find(|row| row.endpoint == endpoint)
 }
 
 // A new method without a row does not compile.

@@ -13,7 +13,8 @@ use crate::state::model::{Node, Plugin};
 use crate::state::rejections::unknown_group;
 use crate::views::ViewSources;
 
-const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or KongClusterPlugin: kubectl explain kongplugin";
+const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
+    KongClusterPlugin: kubectl explain kongplugin";
 
 /// Rejects a plugin that kctl manages and that some node of the group does not load: with a
 /// configuration of it, that node could not reload or start any more.
@@ -44,6 +45,7 @@ pub(crate) fn ensure_loaded_everywhere(
             })
             .map(|(id, _)| id.as_str())
             .collect();
+        // Suspended: the plugin is being installed for the first time, or being removed.
         if !nodes_without_plugin.is_empty() || is_suspended(sources.state, record, plugin.as_str())
         {
             let nodes = if nodes_without_plugin.is_empty() {
@@ -75,18 +77,22 @@ fn is_enabled_on(sources: ViewSources<'_>, node: &NodeId, plugin: &PluginName) -
         .is_some_and(|status| status.stage == Stage::Enabled)
 }
 
-/// An ephemeral node that arrived after the install gets the plugin before its Kong starts.
+/// Whether the node is an ephemeral one that arrived after the install, and whose Kong has not
+/// started yet. Such a node gets the plugin before its Kong starts.
 fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &Plugin) -> bool {
+    // Grants are positions in the log, so they order the two events.
+    let arrived_after_install = node.arrival_grant() > Some(plugin.grant);
     plugin.release.is_some()
         && plugin.target.includes(id)
-        && node.arrival_grant() > Some(plugin.grant)
+        && arrived_after_install
         && sources
             .fleet
             .status(id)
             .is_some_and(|status| status.kong.state == KongState::Down)
 }
 
-/// Rejects a group whose configuration is posted to its nodes.
+/// Rejects a group whose nodes all get their configuration posted by another tool, such as the
+/// ingress controller.
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
@@ -96,12 +102,15 @@ pub(crate) fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> 
         .staying_nodes_of(group)
         .filter_map(|(node, _)| sources.fleet.status(node))
         .peekable();
-    if reports.peek().is_none() || reports.any(|status| status.kong.posted.is_none()) {
+    let is_posted_everywhere =
+        reports.peek().is_some() && reports.all(|status| status.kong.posted.is_some());
+    if !is_posted_everywhere {
         return Ok(());
     }
+
     let message = format!(
-        "the nodes of group {group} have no declarative_config file; the ingress controller or another tool posts \
-         their configuration and would overwrite kctl's"
+        "the nodes of group {group} have no declarative_config file; the ingress controller or \
+         another tool posts their configuration and would overwrite kctl's"
     );
     Err(Fault::new(Code::CONFIG_UNSUPPORTED, message).hint(USE_KONGPLUGIN))
 }

@@ -74,7 +74,8 @@ pub(super) fn ensure_runnable(
                 &format!("{plugin}-linux-{node_architecture}"),
             );
             let message = format!(
-                "node {node} needs an executable for {node_architecture}, and {plugin} {version} has none"
+                "node {node} needs an executable for {node_architecture}, and {plugin} {version} \
+                 has none"
             );
             return Err(
                 Fault::new(Code::ARCHITECTURE_MISSING, message).hint(format!(

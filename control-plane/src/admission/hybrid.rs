@@ -101,7 +101,8 @@ pub(super) fn removal_hint(
     match ConfigOwner::of(sources, group) {
         ConfigOwner::Unmanaged => {
             format!(
-                "delete every configuration of {plugin} on the control plane, then: {command} --configs-gone"
+                "delete every configuration of {plugin} on the control plane, then: {command} \
+                 --configs-gone"
             )
         }
         _ => command,
@@ -125,6 +126,8 @@ pub(crate) fn ensure_can_detach(
         ..
     } = removal;
     let owner = ConfigOwner::of(sources, group);
+
+    // The plugin must leave the control planes first: only there can its configurations be deleted.
     let has_plugin = |group: &&GroupName| {
         sources
             .state
@@ -135,7 +138,8 @@ pub(crate) fn ensure_can_detach(
         && let Some(first) = control_plane_groups.iter().find(has_plugin)
     {
         let message = format!(
-            "the data planes of group {group} get their configuration from group {first}, which still has {plugin}"
+            "the data planes of group {group} get their configuration from group {first}, which \
+             still has {plugin}"
         );
         return Err(Fault::new(Code::CONTROL_PLANE_FIRST, message).hint(
             SuggestedCommand::new("plugin remove")
@@ -148,21 +152,24 @@ pub(crate) fn ensure_can_detach(
         (ConfigOwner::Group | ConfigOwner::OtherGroups(_), false) => Ok(()),
         (ConfigOwner::Group | ConfigOwner::OtherGroups(_), true) => {
             let message = format!(
-                "--configs-gone is only for data planes whose control plane has no agent; kctl handles the configurations of group {group} itself"
+                "--configs-gone is only for data planes whose control plane has no agent; kctl \
+                 handles the configurations of group {group} itself"
             );
             Err(Fault::new(Code::INVALID_OPERATION, message).hint("leave --configs-gone out"))
         }
         (ConfigOwner::Unreachable, _) => {
             let message = format!(
-                "no node of group {group} has an Admin API, which kctl needs to delete plugin configurations"
+                "no node of group {group} has an Admin API, which kctl needs to delete plugin \
+                 configurations"
             );
             Err(Fault::new(Code::NO_ADMIN_API, message)
                 .hint("set admin_listen on one node of the group"))
         }
         (ConfigOwner::Unmanaged, false) => {
             let message = format!(
-                "group {group} has only data planes, and their control plane has no agent (as with Konnect), so kctl can neither \
-                 delete the configurations of {plugin} nor check that they are gone"
+                "group {group} has only data planes, and their control plane has no agent (as \
+                 with Konnect), so kctl can neither delete the configurations of {plugin} nor \
+                 check that they are gone"
             );
             Err(Fault::new(Code::NO_ADMIN_API, message).hint(configs_gone_hint(sources, removal)))
         }
@@ -199,8 +206,8 @@ fn ensure_not_cached(sources: &ViewSources<'_>, removal: &Operation) -> Result<(
     }
 
     let message = format!(
-        "{plugin} is still in the cached configuration of {}: the control plane still configures it, or the deletion has not \
-         arrived there yet",
+        "{plugin} is still in the cached configuration of {}: the control plane still configures \
+         it, or the deletion has not arrived there yet",
         join_names(&nodes_using_plugin)
     );
     Err(Fault::new(Code::DATA_PLANE_BEHIND, message).hint(configs_gone_hint(sources, removal)))

@@ -1,4 +1,8 @@
 //! Validates a request to install or upgrade a plugin, and builds its operation.
+//!
+//! The request names a *release* by its digest, and may name a *method*: the way in which the files
+//! get onto a node (`store`, `luarocks` or `path`). An undo is decided here too, as the install of
+//! an earlier release.
 
 use std::cmp::Ordering;
 
@@ -8,6 +12,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
+use kctl_shared::spec::Architecture;
 use kctl_shared::version;
 
 use super::{
@@ -17,7 +22,7 @@ use super::{
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
-use crate::state::operation::OperationKind;
+use crate::state::operation::{Operation, OperationKind};
 use crate::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
 use crate::views::ViewSources;
 
@@ -54,6 +59,7 @@ pub(super) fn install_revision(
     ensure_signed(state, &change.group, &change.plugin, &digest, new_signature)?;
     ensure_not_pinned(state, &change.group, &change.plugin, &version)?;
 
+    // Options that the request leaves out are inherited from the installed release.
     let plugin_record = state.plugin(&change.group, &change.plugin);
     let previous = plugin_record.and_then(Plugin::installed);
     let architectures = executables::architectures_of(state, &digest, request);
@@ -70,9 +76,8 @@ pub(super) fn install_revision(
         set_nginx,
     };
 
-    if previous == Some(wanted)
-        && plugin_record.is_some_and(|plugin| plugin.target == change.target)
-    {
+    let has_same_target = plugin_record.is_some_and(|plugin| plugin.target == change.target);
+    if previous == Some(wanted) && has_same_target {
         // An invalid target is an error even if nothing would change.
         request::resolve_target(state, &change.group, &change.target)?;
         return Ok(Decision::Satisfied);
@@ -104,15 +109,27 @@ pub(super) fn install_revision(
         &request.policy.clone().unwrap_or_default(),
     )?;
 
-    // These checks use the agents' reports about the operation's nodes.
-    executables::ensure_runnable(sources, &operation, &architectures)?;
-    ownership::ensure_no_foreign_copy(sources, &operation, is_lua)?;
-    if !request.allow_shadow
-        && let Some(release) = state.releases.get(&digest)
-    {
-        ownership::ensure_no_shadowed_modules(sources, &operation, release)?;
-    }
+    check_target_nodes(sources, &operation, request, &architectures)?;
     Ok(Decision::Start(operation))
+}
+
+/// Checks by the agents' reports that every node can run the release, and that it replaces no code
+/// that kctl does not manage.
+fn check_target_nodes(
+    sources: ViewSources<'_>,
+    operation: &Operation,
+    request: &v1::InstallRequest,
+    architectures: &[Architecture],
+) -> Result<(), Fault> {
+    let is_lua = architectures.is_empty();
+    executables::ensure_runnable(sources, operation, architectures)?;
+    ownership::ensure_no_foreign_copy(sources, operation, is_lua)?;
+    if !request.allow_shadow
+        && let Some(release) = sources.state.releases.get(&operation.release)
+    {
+        ownership::ensure_no_shadowed_modules(sources, operation, release)?;
+    }
+    Ok(())
 }
 
 /// The version of the release to install. A dry run may name a release that is not uploaded yet.

@@ -27,6 +27,8 @@ pub(super) fn ensure_no_foreign_copy(
     for node in &nodes {
         ensure_not_bundled(sources, node, plugin)?;
     }
+
+    // `--replace` allows the install to take over foreign copies.
     if operation.adopt {
         return Ok(());
     }
@@ -79,8 +81,9 @@ fn ensure_not_bundled(
     Ok(())
 }
 
-/// A copy of another release is foreign even if kctl has placed it, because a rollback could not
-/// return to a release that the cluster does not know.
+/// Whether the node has an unmanaged copy of the plugin, other than one of this very release that
+/// kctl placed. A copy of another release is foreign even if kctl placed it, because a rollback
+/// could not return to a release that the cluster does not know.
 fn has_foreign_copy(sources: ViewSources<'_>, node: &NodeId, operation: &Operation) -> bool {
     sources
         .unmanaged_plugins(node)

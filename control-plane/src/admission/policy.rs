@@ -1,5 +1,8 @@
 //! Validates the rollout policy of a request, fills in its defaults, and resolves its percentages
 //! and keywords to numbers.
+//!
+//! The policy sets the pace of a change: nodes change in *waves*, each of which must stay healthy
+//! for the *bake* time. The *preflight* tests a plugin before the running Kong gets it.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +39,7 @@ pub(super) fn validate(
     Ok(policy)
 }
 
+/// Parses `--accept`: the kinds of worse traffic that do not fail the rollout.
 fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
     let unknown = |text| {
         invalid(
@@ -82,16 +86,8 @@ pub(super) fn resolve(
         return Err(invalid(message, "see kctl plugin install --help"));
     }
 
-    let preflight = if policy.preflight.is_empty() {
-        Some(Preflight::default())
-    } else {
-        Preflight::parse(&policy.preflight)
-    };
-    let preflight = preflight.ok_or_else(|| {
-        let message = format!("{:?} is no way to try a plugin", policy.preflight);
-        invalid(message, "--preflight canary, boot or parse")
-    })?;
-
+    let preflight = parse_preflight(&policy.preflight)?;
+    // Only the number of waves matters here, so placeholders stand in for the nodes.
     let wave_count = waves::split(&vec![(); node_count], &waves)?.len();
     Ok(Policy {
         preflight,
@@ -114,6 +110,16 @@ pub(super) fn resolve(
         configs_gone: false,
         purpose: Purpose::Change,
         waves,
+    })
+}
+
+fn parse_preflight(text: &str) -> Result<Preflight, Fault> {
+    if text.is_empty() {
+        return Ok(Preflight::default());
+    }
+    Preflight::parse(text).ok_or_else(|| {
+        let message = format!("{text:?} is no way to try a plugin");
+        invalid(message, "--preflight canary, boot or parse")
     })
 }
 
@@ -176,10 +182,15 @@ fn parse_pause_after(requested: &[String], wave_count: usize) -> Result<BTreeSet
     let mut numbers = BTreeSet::new();
     for text in requested {
         match text.as_str() {
-            "canary" => drop(numbers.insert(1)),
+            "canary" => {
+                numbers.insert(1);
+            }
+            // Every wave but the last.
             "each" => numbers.extend((1..).take(wave_count.saturating_sub(1))),
             number => match number.parse::<u32>() {
-                Ok(wave) if wave > 0 && wave as usize <= wave_count => drop(numbers.insert(wave)),
+                Ok(wave) if wave > 0 && wave as usize <= wave_count => {
+                    numbers.insert(wave);
+                }
                 _ => {
                     let message = format!(
                         "there is no wave {number:?} to pause after; there are {wave_count}"
@@ -199,6 +210,7 @@ fn parse_pause_after(requested: &[String], wave_count: usize) -> Result<BTreeSet
 mod tests {
     use super::*;
 
+    /// Resolves an edited default policy for eight nodes, which make three waves.
     fn resolve_edited(edit: impl FnOnce(&mut v1::RolloutPolicy)) -> Result<Policy, Fault> {
         let mut requested = v1::RolloutPolicy::default();
         edit(&mut requested);

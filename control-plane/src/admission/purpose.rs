@@ -30,20 +30,9 @@ pub(super) fn assign(
     requested: &v1::RolloutPolicy,
 ) -> Result<(), Fault> {
     let (harmed_nodes, other_nodes) = split_by_harm(sources, operation);
-    let is_downgrade =
-        version::compare(&operation.version, &operation.previous_version) == Some(Ordering::Less);
-    let goes_back = operation.undo_to.is_some() || is_downgrade;
-    let purpose =
-        if goes_back && !harmed_nodes.is_empty() && has_run_before(sources.state, operation) {
-            Purpose::Rescue
-        } else if goes_back {
-            Purpose::Return
-        } else if !harmed_nodes.is_empty() || follows_rollback(sources.state, operation) {
-            Purpose::Fix
-        } else {
-            Purpose::Change
-        };
+    let purpose = classify(sources.state, operation, &harmed_nodes);
 
+    // Members below these feature levels do not know the fields.
     let policy = &mut operation.policy;
     if sources.state.feature_level >= Level::FIVE {
         policy.purpose = purpose;
@@ -52,16 +41,20 @@ pub(super) fn assign(
         return Ok(());
     }
 
-    // Neither traffic nor one failed node takes a rescue back, because that would restore the
-    // harmful release. The undo of a removal needs every node.
+    // Bad traffic must not roll a rescue back, because that would restore the harmful release.
     policy.traffic = policy.traffic.min(TrafficCheck::Report);
+
+    // Nor must a failed node. The exception is the undo of a removal, which has no `previous`
+    // release: it needs every node.
     if requested.on_failure.is_empty() && operation.previous.is_some() {
         policy.on_failure = OnFailure::Continue;
     }
-    // Kong has started with this release before.
+
+    // Kong has started with this release before, so the quickest test of it is enough.
     if requested.preflight.is_empty() {
         policy.preflight = Preflight::Parse;
     }
+
     // Unless the request sets its own pace, the harmed nodes go first.
     policy.urgent = requested.waves.is_empty()
         && requested.canary.is_empty()
@@ -72,6 +65,24 @@ pub(super) fn assign(
             runbook::install_after(sources.state, &harmed_nodes, &other_nodes, &policy.waves)?;
     }
     Ok(())
+}
+
+/// Applies the table in this module's header.
+fn classify(state: &ClusterState, operation: &Operation, harmed_nodes: &[NodeId]) -> Purpose {
+    let is_downgrade =
+        version::compare(&operation.version, &operation.previous_version) == Some(Ordering::Less);
+    let goes_back = operation.undo_to.is_some() || is_downgrade;
+    let are_clients_harmed = !harmed_nodes.is_empty();
+
+    if goes_back && are_clients_harmed && has_run_before(state, operation) {
+        Purpose::Rescue
+    } else if goes_back {
+        Purpose::Return
+    } else if are_clients_harmed || follows_rollback(state, operation) {
+        Purpose::Fix
+    } else {
+        Purpose::Change
+    }
 }
 
 /// Splits the operation's nodes into those whose traffic shows harm, and the others.
@@ -103,24 +114,24 @@ fn has_run_before(state: &ClusterState, operation: &Operation) -> bool {
 
 /// Whether the last operation that reloaded Kong for the plugin took a release back.
 fn follows_rollback(state: &ClusterState, operation: &Operation) -> bool {
-    let newest_first = state
+    let last_reloading = state
         .ended
         .iter()
         .rev()
-        .filter_map(|id| state.operations.get(id));
-    let mut on_same_plugin = newest_first
-        .filter(|other| other.group == operation.group && other.plugin == operation.plugin);
-    let last_reloading = on_same_plugin.find(|other| {
-        other
-            .steps
-            .iter()
-            .any(|step| step.kind.reloads() && step.started_at.is_some())
-    });
-    last_reloading.is_some_and(|last_reloading| {
-        last_reloading.policy.purpose.goes_back()
-            || last_reloading
-                .steps
-                .iter()
-                .any(|step| step.kind == StepKind::Restore)
-    })
+        .filter_map(|id| state.operations.get(id))
+        .filter(|other| other.group == operation.group && other.plugin == operation.plugin)
+        .find(|other| has_begun_reloading(other));
+    let Some(last) = last_reloading else {
+        return false;
+    };
+
+    let was_rolled_back = last.steps.iter().any(|step| step.kind == StepKind::Restore);
+    last.policy.purpose.goes_back() || was_rolled_back
+}
+
+fn has_begun_reloading(operation: &Operation) -> bool {
+    operation
+        .steps
+        .iter()
+        .any(|step| step.kind.reloads() && step.started_at.is_some())
 }

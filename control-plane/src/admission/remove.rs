@@ -35,7 +35,8 @@ pub(crate) fn remove(
         .find(|(id, _)| plugin_record.target.includes(id) && !target_nodes.contains(id));
     if let Some((omitted_node, _)) = omitted_node {
         let message = format!(
-            "node {omitted_node} also has {}; a plugin can only be removed from all nodes that share a database",
+            "node {omitted_node} also has {}; a plugin can only be removed from all nodes that \
+             share a database",
             change.plugin
         );
         return Err(Fault::new(Code::PARTIAL_REMOVE, message)

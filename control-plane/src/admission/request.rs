@@ -89,6 +89,7 @@ pub(crate) fn resolve_target(
         )
         .hint("kctl node list"));
     }
+
     if let Target::Nodes(named) = target
         && let Some(leaving_node) = named.iter().find(|id| {
             state
@@ -103,6 +104,7 @@ pub(crate) fn resolve_target(
         )
         .hint("leave it out, or wait until it is gone: kctl node list"));
     }
+
     let nodes: Vec<_> = state
         .staying_nodes_of(group)
         .filter(|(id, _)| target.includes(id))

@@ -59,6 +59,7 @@ fn find_revision<'a>(
     Ok(found)
 }
 
+/// Decides on an undo, by turning it into the request that installs the earlier revision.
 pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decision, Fault> {
     let state = sources.state;
     let body_hash = request::body_hash(request);
@@ -81,31 +82,8 @@ pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Resul
         request.to,
         &hybrid::removal_hint(&sources, &group, &plugin),
     )?;
-    let installed = revision.installed();
 
-    let install_request = v1::InstallRequest {
-        request_id: request.request_id.clone(),
-        plugin: request.plugin.clone(),
-        digest: installed.release.to_string(),
-        version: revision.version.clone(),
-        group: request.group.clone(),
-        target: request.target.clone(),
-        policy: request.policy.clone(),
-        reason: request.reason.clone(),
-        // The user asked to go back, and this release was allowed when it was installed.
-        allow_downgrade: true,
-        force_config: request.force_config,
-        allow_shadow: true,
-        dry_run: request.dry_run,
-        method: installed.method.name().into(),
-        place: installed.method.directory().into(),
-        make: installed.method.uses_make(),
-        adopt: false,
-        set_nginx: Some(installed.set_nginx),
-        signature: String::new(),
-        architectures: Vec::new(),
-    };
-
+    let install_request = to_install_request(request, revision);
     let decision = install_revision(sources, &install_request, Some(revision.number))?;
     let Decision::Start(mut operation) = decision else {
         return Ok(decision);
@@ -117,6 +95,32 @@ pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Resul
 
     add_attach_step(state, &record, &mut operation)?;
     Ok(Decision::Start(operation))
+}
+
+fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::InstallRequest {
+    let installed = revision.installed();
+    v1::InstallRequest {
+        request_id: request.request_id.clone(),
+        plugin: request.plugin.clone(),
+        digest: installed.release.to_string(),
+        version: revision.version.clone(),
+        group: request.group.clone(),
+        target: request.target.clone(),
+        policy: request.policy.clone(),
+        reason: request.reason.clone(),
+        // The user asked to go back, and this release was allowed when it was installed.
+        allow_downgrade: true,
+        allow_shadow: true,
+        force_config: request.force_config,
+        dry_run: request.dry_run,
+        method: installed.method.name().into(),
+        place: installed.method.directory().into(),
+        make: installed.method.uses_make(),
+        adopt: false,
+        set_nginx: Some(installed.set_nginx),
+        signature: String::new(),
+        architectures: Vec::new(),
+    }
 }
 
 /// A running operation that locks a plugin while clients are harmed.
@@ -140,10 +144,12 @@ pub(crate) fn obstacle_to_undo(
     let Some(running) = sources.state.operation_on(&group, &plugin) else {
         return Ok(None);
     };
+
     let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
     let is_retry = sources.state.requests.contains_key(&request.request_id);
-    if request.dry_run || is_retry || harmed_nodes.is_empty() || running.policy.purpose.goes_back()
-    {
+    let may_abort = !request.dry_run && !is_retry;
+    let is_going_back_already = running.policy.purpose.goes_back();
+    if !may_abort || harmed_nodes.is_empty() || is_going_back_already {
         return Ok(None);
     }
 
@@ -151,6 +157,8 @@ pub(crate) fn obstacle_to_undo(
         return Ok(Some(Obstacle::Ending(running.id.clone())));
     }
 
+    // An abort only returns to the state before the operation. So it can take the place of the
+    // undo only if the request names no revision (`to` is 0).
     let is_cause = running.kind == OperationKind::Remove
         || harmed_nodes
             .iter()
@@ -198,6 +206,9 @@ fn add_attach_step(
     let Some(removal) = last_removal_with_entities(group, &operation.plugin) else {
         return Ok(());
     };
+
+    // In a group without a database, the removal deleted nothing that could be restored.
+    // `has_to_attach` also looks at the operation's entities, so they are set first.
     operation.entities.clone_from(&removal.entities);
     operation.saved.clone_from(&removal.saved);
     if !state.has_to_attach(operation) {

@@ -44,8 +44,8 @@ use handshake::ConnectedAgent;
 
 /// The interval of heartbeats with few agents.
 const MIN_HEARTBEAT_MS: u32 = 2_000;
-/// The lease of an entity task and the age at which a node is suspected tolerate two such
-/// intervals.
+/// The interval with many agents. Two of them fit into an agent's lease for changing Kong's
+/// entities, and into the silence after which a node counts as suspect.
 const MAX_HEARTBEAT_MS: u32 = 5_000;
 /// Most heartbeats a second that the leader wants to receive. They take a few hundredths of a core.
 const MAX_HEARTBEATS_PER_SECOND: u32 = 1_000;
@@ -158,7 +158,7 @@ struct SessionEnded;
 /// The values that the agent got last, so that only changes are sent.
 #[derive(Default)]
 struct LastSent {
-    /// The spec's hash, and for a released node also its generation.
+    /// The spec's hash. If the spec releases the node from the cluster, also its generation.
     spec_key: String,
     member_urls: Arc<[String]>,
     trusted_authorities: Arc<str>,
@@ -180,6 +180,8 @@ impl AgentStream {
         async { self.outgoing.send(message).await.map_err(|_| SessionEnded) }
     }
 
+    /// Tells the agent to connect elsewhere. Names no leader if this member still takes itself for
+    /// the leader.
     async fn redirect_to_leader(&self) {
         let leader = if self.api.publisher.is_leader() {
             String::new()
@@ -242,6 +244,23 @@ impl AgentStream {
         None
     }
 
+    /// The first message to an admitted agent.
+    fn build_welcome(&self) -> pb::Welcome {
+        let consensus = &self.api.consensus;
+        pb::Welcome {
+            epoch: consensus.with_state(|state| state.epoch),
+            term: consensus.term(),
+            member: consensus.id(),
+            heartbeat_ms: heartbeat_ms(self.api.inventory.session_count()),
+            lease_ms: LEASE_MS as u32,
+            http: if self.is_forwarded {
+                String::new()
+            } else {
+                self.api.own_address().http
+            },
+        }
+    }
+
     /// Runs until either side ends the session.
     async fn serve(
         &self,
@@ -254,24 +273,12 @@ impl AgentStream {
             ..
         } = &*self.api;
         let node = agent.handle.node.clone();
-        let epoch = consensus.with_state(|state| state.epoch);
-        let term = consensus.term();
-        let mut welcome = pb::Welcome {
-            epoch,
-            term,
-            member: consensus.id(),
-            heartbeat_ms: heartbeat_ms(inventory.session_count()),
-            lease_ms: LEASE_MS as u32,
-            http: if self.is_forwarded {
-                String::new()
-            } else {
-                self.api.own_address().http
-            },
-        };
+        let mut welcome = self.build_welcome();
         self.send(ToAgent::Welcome(welcome.clone())).await?;
 
-        let mut decided = consensus.watch_agent_updates();
-        decided.mark_changed();
+        let mut updates = consensus.watch_agent_updates();
+        // Makes the first round of the loop send everything.
+        updates.mark_changed();
         let mut last_sent = LastSent::default();
         let mut level = None;
 
@@ -280,9 +287,10 @@ impl AgentStream {
             if level.is_none() {
                 level = inventory.with_fleet(|fleet| fleet.level(&node));
                 if level.is_some() {
-                    decided.mark_changed();
+                    updates.mark_changed();
                 }
             }
+
             // All arms are cancel-safe: watches keep their value, and tonic's `message()` keeps a
             // partly read frame.
             tokio::select! {
@@ -292,16 +300,18 @@ impl AgentStream {
                     self.redirect_to_leader().await;
                     break;
                 }
-                changed = decided.changed() => {
+                changed = updates.changed() => {
                     changed.map_err(|_| SessionEnded)?;
-                    let latest = decided.borrow_and_update().clone();
+                    let latest = updates.borrow_and_update().clone();
                     // An agent of level 1 ends the session at a message that it does not know.
-                    if latest.trusted != last_sent.trusted_authorities && level >= Some(Level::TWO) {
+                    let can_read_trust = level >= Some(Level::TWO);
+                    if can_read_trust && latest.trusted != last_sent.trusted_authorities {
                         last_sent.trusted_authorities.clone_from(&latest.trusted);
                         let trusted = latest.trusted.to_string();
                         self.send(ToAgent::Trust(pb::Trust { trusted })).await?;
                     }
-                    Box::pin(self.send_changes(agent, level, latest.members, &mut last_sent)).await?;
+                    Box::pin(self.send_changes(agent, level, latest.members, &mut last_sent))
+                        .await?;
                 }
                 request = agent.requests.recv() => {
                     let Some(request) = request else { break };
@@ -338,8 +348,10 @@ impl AgentStream {
             is_present.then(|| node_spec(state, node))
         });
         let Some(spec) = spec else {
+            // The node has left the cluster, or is recorded as silent.
             // An ephemeral node that was presumed gone reconnects, and then registers anew.
-            if nonce::group(&agent.identity.nonce).is_some() {
+            let is_ephemeral = nonce::group(&agent.identity.nonce).is_some();
+            if is_ephemeral {
                 return Err(SessionEnded);
             }
             let message = format!("node {node} was decommissioned");
@@ -420,6 +432,27 @@ impl AgentStream {
             })
     }
 
+    /// Stores a heartbeat in the inventory, with the reports that it may carry.
+    fn record_heartbeat(&self, agent: &ConnectedAgent, heartbeat: pb::Heartbeat, now: Timestamp) {
+        let inventory = &self.api.inventory;
+        inventory.record_heartbeat(&agent.handle, now);
+        if let Some(certificate) = heartbeat.certificate {
+            let report = CertificateReport::from_fields(
+                certificate.valid_from_ms,
+                certificate.valid_until_ms,
+                certificate.renewal_failure,
+            );
+            inventory.report_certificate(&agent.handle, report);
+        }
+        if let Some(pb::KongRocks { versions, modules }) = heartbeat.kong_rocks {
+            let shipped = kctl_shared::spec::KongLibraries {
+                rocks: versions.into_iter().collect(),
+                modules: modules.into_iter().collect(),
+            };
+            inventory.report_shipped(&agent.handle, shipped);
+        }
+    }
+
     async fn handle_message(
         &self,
         agent: &mut ConnectedAgent,
@@ -429,24 +462,9 @@ impl AgentStream {
         let now = Timestamp::now();
         match *body {
             FromAgent::Heartbeat(heartbeat) => {
-                self.api.inventory.record_heartbeat(&agent.handle, now);
-                if let Some(certificate) = heartbeat.certificate {
-                    let report = CertificateReport::from_fields(
-                        certificate.valid_from_ms,
-                        certificate.valid_until_ms,
-                        certificate.renewal_failure,
-                    );
-                    self.api.inventory.report_certificate(&agent.handle, report);
-                }
-                if let Some(pb::KongRocks { versions, modules }) = heartbeat.kong_rocks {
-                    let shipped = kctl_shared::spec::KongLibraries {
-                        rocks: versions.into_iter().collect(),
-                        modules: modules.into_iter().collect(),
-                    };
-                    self.api.inventory.report_shipped(&agent.handle, shipped);
-                }
-                self.send(ToAgent::Ack(pb::Ack { seq: heartbeat.seq }))
-                    .await?;
+                let ack = pb::Ack { seq: heartbeat.seq };
+                self.record_heartbeat(agent, heartbeat, now);
+                self.send(ToAgent::Ack(ack)).await?;
                 if self.can_finish_migrations(agent) {
                     self.send(ToAgent::FinishMigrations(pb::FinishMigrations {}))
                         .await?;
@@ -455,7 +473,11 @@ impl AgentStream {
             }
             FromAgent::Status(status) => {
                 let status: NodeStatus = status.try_into().map_err(|fault| {
-                    tracing::warn!(node = %agent.handle.node, %fault, "cannot decode the agent's status");
+                    tracing::warn!(
+                        node = %agent.handle.node,
+                        %fault,
+                        "cannot decode the agent's status"
+                    );
                     SessionEnded
                 })?;
                 Box::pin(self.register(&agent.handle.node, &agent.identity, &status))

@@ -162,18 +162,21 @@ fn parse_token_name(text: &str) -> Result<String, Fault> {
 
 fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
     let uses = request.uses.max(1);
-    if uses > MAX_USES && !(request.role == JoinRole::Node && uses == UNLIMITED_USES) {
+    let is_unlimited_for_nodes = request.role == JoinRole::Node && uses == UNLIMITED_USES;
+    if uses > MAX_USES && !is_unlimited_for_nodes {
         return Err(Fault::new(
             Code::TOKEN_USES_INVALID,
             format!("at most {MAX_USES} machines can join with one token"),
         )
         .hint("choose a lower --uses; for nodes also: --uses unlimited"));
     }
+
     let group = if request.group.is_empty() {
         None
     } else {
         Some(request::parse_group(&request.group)?)
     };
+    // `role` is either the kind of machine that joins, or the role of a person.
     Ok(match JoinRole::parse(&request.role) {
         Some(JoinRole::Node) => TokenPurpose::Nodes {
             group: request::parse_group(&request.group)?,
@@ -195,11 +198,14 @@ fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenView {
         TokenPurpose::Nodes { group, uses } => (JoinRole::Node.as_str(), Some(group), *uses),
         TokenPurpose::Members { uses } => (JoinRole::Member.as_str(), None, *uses),
     };
-    let state = match token {
-        token if token.revoked => "revoked",
-        token if token.expires_at <= now => "expired",
-        _ if uses > 0 && used >= uses => "used",
-        _ => "valid",
+    let state = if token.revoked {
+        "revoked"
+    } else if token.expires_at <= now {
+        "expired"
+    } else if uses > 0 && used >= uses {
+        "used"
+    } else {
+        "valid"
     };
     v1::TokenView {
         id: id.to_owned(),
@@ -212,6 +218,13 @@ fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenView {
         used,
         uses,
     }
+}
+
+/// Identifies one use of a join token, so that a retry of the same request costs no second use.
+fn redemption_key(request: &v1::CertifyRequest) -> Digest {
+    let signing_request = Digest::of(&request.request);
+    let text = format!("{} {} {}", signing_request, request.subject, request.nonce);
+    Digest::of(text.as_bytes())
 }
 
 #[tonic::async_trait]
@@ -262,6 +275,7 @@ impl AuthService for Api {
     ) -> Result<Response<v1::CallerView>, Status> {
         let Caller { name, privilege } = caller()?;
         let view = match privilege {
+            // In a cluster without credentials, everyone may do everything.
             Privilege::All | Privilege::Anonymous => v1::CallerView {
                 name: "anonymous".into(),
                 role: Role::Admin.into(),
@@ -389,15 +403,9 @@ impl AuthService for Api {
 
         // Issued first, so that a request that cannot be served costs no use.
         let certificate = self.issue_certificate(&holder, &request.request, &request.hosts)?;
-        let key = Digest::of(
-            format!(
-                "{} {} {}",
-                Digest::of(&request.request),
-                request.subject,
-                request.nonce
-            )
-            .as_bytes(),
-        );
+        let key = redemption_key(&request);
+
+        // Only the nonce of an ephemeral node names a group.
         let change = match (holder.subject, nonce::group(&request.nonce)) {
             (Subject::Node(node), Some(group)) => {
                 let group = request::parse_group(group)?;
@@ -421,6 +429,7 @@ impl AuthService for Api {
         Ok(Response::new(certificate))
     }
 
+    /// Issues a new certificate to a registered node.
     async fn renew(
         &self,
         request: Request<v1::RenewRequest>,
@@ -437,6 +446,7 @@ impl AuthService for Api {
                 );
             }
         };
+
         let holder = self
             .consensus
             .with_state(|state| Some(Holder::agent(node.clone(), &state.nodes.get(&node)?.nonce)));
@@ -454,6 +464,7 @@ impl AuthService for Api {
         )?))
     }
 
+    /// Takes one of a rotation's two steps: adds a new authority, or retires the former ones.
     async fn rotate_authority(
         &self,
         request: Request<v1::RotateAuthorityRequest>,

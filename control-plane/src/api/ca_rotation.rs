@@ -44,6 +44,7 @@ impl Api {
         let members = self.consensus.members();
         let answering_members = self.artifacts.holdings().await;
         for (id, member) in &members {
+            // Only a test: the certificate is thrown away.
             CertificateNames::from_address(&member.address)?.certify(*id, &next)?;
             if request.force && !answering_members.contains_key(id) {
                 return Err(Fault::new(
@@ -53,6 +54,7 @@ impl Api {
                 .hint("start it, or remove it"));
             }
         }
+
         if !request.force {
             current.check_successor(&next)?;
         }
@@ -117,7 +119,8 @@ impl Api {
             .consensus
             .with_state(|state| state.nodes.keys().cloned().collect());
         nodes.retain(|node| {
-            certified.get(node) != Some(&newest) && (!force || inventory.is_connected(node))
+            let is_behind = certified.get(node) != Some(&newest);
+            is_behind && (!force || inventory.is_connected(node))
         });
         Ok(members
             .chain(nodes.into_iter().map(Subject::Node))
@@ -127,15 +130,15 @@ impl Api {
 
     /// Waits until retiring the former authorities locks no machine out.
     pub(super) async fn wait_for_renewals(&self, force: bool) -> Result<(), Fault> {
-        // A member logs a warning if it is probed before it has renewed its certificate.
+        // A member logs a warning if it is probed before it has renewed its certificate. So first
+        // wait until the authority is old enough for every member to have noticed it.
         let authority_age_ms = self.consensus.with_state(|state| {
             Some(Timestamp::now().since(state.access.authorities.last()?.since))
         });
-        tokio::time::sleep(
-            (RENEWAL_CHECK_INTERVAL + POLL_INTERVAL)
-                .saturating_sub(Duration::from_millis(authority_age_ms.unwrap_or_default())),
-        )
-        .await;
+        let authority_age = Duration::from_millis(authority_age_ms.unwrap_or_default());
+        let time_to_notice = RENEWAL_CHECK_INTERVAL + POLL_INTERVAL;
+        tokio::time::sleep(time_to_notice.saturating_sub(authority_age)).await;
+
         let started_at = tokio::time::Instant::now();
         loop {
             let behind = self.machines_without_newest_certificate(force).await?;

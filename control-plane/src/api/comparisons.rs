@@ -1,7 +1,8 @@
 //! Asks an agent to compare plugin configurations, and receives the answer.
 //!
-//! The leader sends the request with the stored set, because only an agent can resolve names and
-//! knows the schemas. The agent answers with the differences and the new set.
+//! A *set* holds the configurations that kctl manages in a group. The leader sends the requested
+//! change with the stored set, because only an agent can resolve names and knows the schemas. The
+//! agent answers with the differences from Kong and the new set.
 //!
 //! One exchange has three steps:
 //!
@@ -9,8 +10,8 @@
 //! 2. The agent downloads the question with `FetchConfigs`.
 //! 3. The agent uploads the answer with `AnswerConfigs`, which wakes the waiting handler.
 //!
-//! Viewers get comparisons that no secret value enters (`Question::blind`), because even a verdict
-//! or a hash confirms a guess.
+//! For callers with the role viewer, the comparison is *blind*: it ignores secret values, because
+//! even a verdict or a hash would confirm a guess.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -110,6 +111,7 @@ pub(super) fn sealing_context(group: &GroupName) -> String {
 }
 
 /// The node's group and the digest of its newest set, if `grant` lets the node apply that set.
+/// A grant is the position of the log entry that allowed a node to act.
 fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupName, Digest)> {
     let node = NodeId::parse(node).ok()?;
     let group = &state.nodes.get(&node)?.group;
@@ -145,12 +147,14 @@ impl Api {
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut last_error =
             Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
+
         // An older agent would compare the secrets.
         if question.blind
             && let Some(first) = candidates.first()
         {
             let message = format!(
-                "comparing with the role viewer needs feature level 3, but the agent of {first} is older"
+                "comparing with the role viewer needs feature level 3, but the agent of {first} \
+                 is older"
             );
             last_error = Fault::new(Code::FEATURE_LEVEL, message)
                 .hint(format!("upgrade an agent of group {group}"));
@@ -164,15 +168,15 @@ impl Api {
             match self.ask_node(node.clone(), bytes.clone()).await {
                 Ok(mut answer) => {
                     let comparison = &answer.comparison;
-                    if question.in_files
-                        && comparison.problems.is_empty()
-                        && !comparison.changes.is_empty()
-                    {
-                        self.check_files(candidates[position + 1..].to_vec(), bytes, &mut answer)
-                            .await?;
+                    let is_valid_change =
+                        comparison.problems.is_empty() && !comparison.changes.is_empty();
+                    if question.in_files && is_valid_change {
+                        let other_nodes = candidates[position + 1..].to_vec();
+                        self.check_files(other_nodes, bytes, &mut answer).await?;
                     }
                     return Ok(answer);
                 }
+                // Another node's answer would hide that this node's file is at fault.
                 Err(fault) if is_declarative_file_error(&fault.code) => return Err(fault),
                 Err(fault) => last_error = fault,
             }
@@ -180,8 +184,8 @@ impl Api {
         Err(last_error)
     }
 
-    /// Asks the other nodes too, because each has its own file. A node that does not answer checks
-    /// before it writes.
+    /// Asks the other nodes too, as each has its own declarative file, and adds their conflicts
+    /// with the user's entries to `answer`. A node that does not answer checks before it writes.
     async fn check_files(
         &self,
         nodes: Vec<NodeId>,

@@ -90,6 +90,8 @@ impl ConfigService for Api {
             with_secrets: request.with_secrets,
             request: scope,
         });
+
+        // To list, compare an empty change, and have the agent also return what it found.
         let group = parse_allowed_group(&request.group)?;
         let compared = self
             .compare_with_kong(group, exchange::Request::default(), listing)
@@ -160,6 +162,7 @@ fn history_view(
         revisions,
         dropped: views::dropped_values(sources, group),
         drift: drift.map(|drift| drift.first.clone()).unwrap_or_default(),
+        // Configurations that Kong rejected differ too, but they are not drift.
         drifted: drift.map_or(0, |drift| {
             drift.differing.saturating_sub(drift.refused.len() as u32)
         }),

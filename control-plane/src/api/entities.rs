@@ -3,7 +3,8 @@
 //!
 //! The leader seals the entities of `SaveEntities` and stores them beside the artifacts, never in
 //! the log. Members fetch missing ones and delete unreferenced ones after an hour. `FetchEntities`
-//! answers only the present applier of an attach step.
+//! answers only the *applier*, the one node of a group that changes entities, and only during the
+//! step that re-creates them (*attach*).
 
 use std::pin::Pin;
 
@@ -48,8 +49,8 @@ fn sealing_context(operation: &Operation) -> String {
 }
 
 impl Api {
-    /// Returns the operation if the asking node is its current applier, by grant, and the operation
-    /// is at this kind of work.
+    /// Returns the operation if it is at this kind of work, and the asking node is its applier. The
+    /// node must name its current grant: the position of the log entry that made it the applier.
     fn authorize_entity_work(
         &self,
         work: Option<pb::EntityWork>,
@@ -64,6 +65,7 @@ impl Api {
         let operation = self
             .consensus
             .with_state(|state| state.operation(&OperationId::new(&work.operation)).cloned())?;
+
         let is_applier = operation
             .applier
             .as_ref()
@@ -78,6 +80,7 @@ impl Api {
         Err(Fault::new(Code::STALE_GRANT, message))
     }
 
+    /// Serves `SaveEntities`: a header, then chunks of exactly the size that it announces.
     pub(super) async fn receive_entities(
         &self,
         mut stream: Streaming<pb::SaveEntitiesMessage>,
@@ -120,6 +123,7 @@ impl Api {
         }))
     }
 
+    /// Serves `FetchEntities`.
     pub(super) async fn stream_entities(&self, work: pb::EntityWork) -> Result<Chunks, Fault> {
         self.confirm_leadership().await?;
         let operation = self.authorize_entity_work(Some(work), EntityWork::Attach)?;

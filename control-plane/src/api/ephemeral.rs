@@ -179,7 +179,12 @@ impl Api {
             release: request.digest.parse().ok(),
             failure: Failure::new(Code::parse(&sanitize(&code)), sanitize(&message)),
         };
-        tracing::warn!(node = %spec.node, plugin = start.plugin, failure = %start.failure, "a Kong did not start");
+        tracing::warn!(
+            node = %spec.node,
+            plugin = start.plugin,
+            failure = %start.failure,
+            "a Kong did not start"
+        );
         self.inventory
             .report_failed_start(spec.node, start, Timestamp::now());
         Ok(pb::FailedStartResponse {})

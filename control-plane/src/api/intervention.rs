@@ -1,8 +1,8 @@
 //! Handles a person's interventions in an operation: pause, resume, promote, retry, excuse, abort.
 //!
-//! The leader *expands* a request by adding the operation's cursor and any new steps, and proposes
-//! the result. If the operation has moved in between, `apply` rejects it and the leader expands
-//! again.
+//! The leader *expands* a request by adding the operation's cursor (its current step) and any new
+//! steps, and proposes the result. If the operation has moved in between, the state machine rejects
+//! it as `SUPERSEDED`, and the leader expands again.
 
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
@@ -104,27 +104,25 @@ impl Api {
                 self.intervene_in_one(request, &intervention).await?,
             ));
         }
+
         let batch_request_id = request::parse_request_id(&request.request_id)?;
         let mut results = Vec::new();
         for id in batch {
             let request_id = derive_request_id(&batch_request_id, "", &id);
-            let result = self
-                .intervene_in_one(
-                    v1::StepInRequest {
-                        request_id,
-                        id,
-                        ..request.clone()
-                    },
-                    &intervention,
-                )
-                .await;
-            // A retry at the next leader continues with the remaining operations.
-            if result.as_ref().is_err_and(|fault| {
-                matches!(fault.code.class(), Class::Unavailable | Class::Temporary)
-            }) {
-                return Ok(Response::new(result?));
+            let part = v1::StepInRequest {
+                request_id,
+                id,
+                ..request.clone()
+            };
+            match self.intervene_in_one(part, &intervention).await {
+                // A retry at the next leader continues with the remaining operations.
+                Err(fault)
+                    if matches!(fault.code.class(), Class::Unavailable | Class::Temporary) =>
+                {
+                    return Err(fault.into());
+                }
+                result => results.push(result),
             }
-            results.push(result);
         }
 
         // Respond with the first success, or with the first error if all failed.
@@ -152,6 +150,7 @@ impl Api {
         .await
     }
 
+    /// Expands and commits an intervention, and returns the operation as it is afterwards.
     pub(super) async fn propose_intervention(
         &self,
         target: &OperationId,
@@ -166,6 +165,7 @@ impl Api {
                 .operation(target)
                 .map(|operation| sources.operation(operation))
         };
+
         for attempts_left in (0..MAX_ATTEMPTS).rev() {
             let command = self.consensus.with_state(|state| {
                 let operation = state.operation(target)?;

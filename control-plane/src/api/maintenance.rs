@@ -25,7 +25,8 @@ pub(super) fn approval_required(node: &NodeId, reason: RejectReason) -> Fault {
     let message = match reason {
         RejectReason::Decommissioned => format!("node {node} was decommissioned"),
         RejectReason::RolledBack => format!(
-            "the agent of node {node} has an older state than the control plane has seen: its disk was rolled back"
+            "the agent of node {node} has an older state than the control plane has seen: its \
+             disk was rolled back"
         ),
         RejectReason::Installation | RejectReason::Epoch => {
             format!("node {node} is registered with another installation of its agent")
@@ -39,11 +40,19 @@ impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
     pub(super) fn reject_reason(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(node);
-        let heard = self.inventory.observed_generation(node);
+        let last_reported_generation = self.inventory.observed_generation(node);
         let nonce = &hello.install_nonce;
         let boot = hello.boot_counter;
         self.consensus.with_state(|state| {
-            find_reject_reason(state, node, nonce, boot, hello.generation, heard, connected)
+            find_reject_reason(
+                state,
+                node,
+                nonce,
+                boot,
+                hello.generation,
+                last_reported_generation,
+                connected,
+            )
         })
     }
 

@@ -67,6 +67,7 @@ impl Api {
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade it, then start it again"))
     }
 
+    /// Checks that the member at the request's address can join, and records its admission.
     pub(super) async fn admit_member(&self, request: JoinRequest) -> Result<MemberChange, Fault> {
         let reason = request::parse_reason(&request.reason)?;
         let identity = self.identify(&request.address).await?;
@@ -83,18 +84,7 @@ impl Api {
             http: member.http,
             founding: false,
         };
-        if self.identity.keys.can_serve() && !is_encrypted(&address.grpc) {
-            let message = format!(
-                "member {} has http:// addresses, but this cluster is encrypted",
-                member.id
-            );
-            return Err(Fault::new(Code::NOT_ENCRYPTED, message).hint(
-                "start it with https:// addresses and the token of: kctl cluster token create",
-            ));
-        }
-        for url in [&address.raft, &address.grpc, &address.http] {
-            self.publisher.dialer.check(url)?;
-        }
+        self.check_addresses(member.id, &address)?;
 
         // Repeating the request for an admitted member is not an error.
         let id = member.id;
@@ -112,22 +102,36 @@ impl Api {
                 "start it with a new id, an empty data_dir and `join` in its configuration",
             ));
         }
-        self.propose_or_dry_run(
-            vec![Command::AdmitMember {
-                id,
-                address,
-                reason,
-            }],
-            request.dry_run,
-            |_| (),
-        )
-        .await?;
+
+        let command = Command::AdmitMember {
+            id,
+            address,
+            reason,
+        };
+        self.propose_or_dry_run(vec![command], request.dry_run, |_| ())
+            .await?;
         Ok(MemberChange {
             id,
             changed: !is_admitted && !request.dry_run,
         })
     }
 
+    /// Rejects a new member with addresses that this cluster may not dial.
+    fn check_addresses(&self, id: u64, address: &MemberAddress) -> Result<(), Fault> {
+        if self.identity.keys.can_serve() && !is_encrypted(&address.grpc) {
+            let message =
+                format!("member {id} has http:// addresses, but this cluster is encrypted");
+            return Err(Fault::new(Code::NOT_ENCRYPTED, message).hint(
+                "start it with https:// addresses and the token of: kctl cluster token create",
+            ));
+        }
+        for url in [&address.raft, &address.grpc, &address.http] {
+            self.publisher.dialer.check(url)?;
+        }
+        Ok(())
+    }
+
+    /// Records that a member should leave, unless that would cost the quorum.
     pub(super) async fn dismiss_member(
         &self,
         request: RemoveMemberRequest,
@@ -143,15 +147,13 @@ impl Api {
                 ensure_quorum_without(view, request.id)
             })?;
         }
-        self.propose_or_dry_run(
-            vec![Command::DismissMember {
-                id: request.id,
-                reason,
-            }],
-            request.dry_run,
-            |_| (),
-        )
-        .await?;
+
+        let command = Command::DismissMember {
+            id: request.id,
+            reason,
+        };
+        self.propose_or_dry_run(vec![command], request.dry_run, |_| ())
+            .await?;
         Ok(MemberChange {
             id: request.id,
             changed: is_member && !request.dry_run,

@@ -34,15 +34,18 @@ impl Api {
             .iter()
             .map(|node| request::parse_node(node))
             .collect::<Result<_, _>>()?;
-        if named.is_empty() != request.all_nodes {
+        let has_named_nodes = !named.is_empty();
+        if has_named_nodes == request.all_nodes {
             return Err(Fault::new(
                 Code::TARGET_REQUIRED,
                 "name nodes or use --all-nodes, not both",
             )
             .hint("kctl node approve NODE, or --all-nodes"));
         }
+
         let refused = self.inventory.with_fleet(|fleet| fleet.refused.clone());
         if request.all_nodes {
+            // Only the nodes that wait after a restore. All others must be approved by name.
             return Ok(refused
                 .into_iter()
                 .filter(|(_, agent)| agent.why == RejectReason::Epoch)
@@ -76,27 +79,7 @@ impl Api {
             .consensus
             .with_state(|state| state.nodes_of(&group).map(|(id, _)| id.clone()).collect());
 
-        let copy = self.find_unmanaged_copy(&node, &plugin).ok_or_else(|| {
-            Fault::new(
-                Code::NOTHING_TO_ADOPT,
-                format!("{plugin} is not on node {node}, or was installed there by kctl"),
-            )
-            .hint(format!("kctl node get {node}"))
-        })?;
-        if copy.external {
-            let message = format!(
-                "{plugin} runs in a plugin server on node {node}, so it has no files to adopt"
-            );
-            return Err(Fault::new(Code::NOTHING_TO_ADOPT, message)
-                .hint("if it is in Go: kctl plugin install ./EXECUTABLE --replace --all-nodes"));
-        }
-        let Some(digest) = copy.digest else {
-            return Err(Fault::new(
-                Code::PATH_NOT_FOUND,
-                format!("cannot find the files of {plugin} on node {node}"),
-            )
-            .hint(SuggestedCommand::new("doctor").node(node)));
-        };
+        let (copy, digest) = self.find_adoptable_copy(&node, &plugin)?;
 
         // Adoption records one release, so all nodes that have the plugin need the same files.
         let digests_by_node: Vec<(NodeId, Option<Digest>)> = group_nodes
@@ -117,27 +100,7 @@ impl Api {
             )));
         }
 
-        if self.release_version(&digest).is_none() {
-            self.ask_agent(
-                &node,
-                AgentRequest::Collect {
-                    plugin: plugin.clone(),
-                    digest,
-                },
-            )?;
-        }
-
-        let version = tokio::time::timeout(COLLECT_TIMEOUT, self.wait_for_release(&digest))
-            .await
-            .ok()
-            .flatten()
-            .ok_or_else(|| {
-                Fault::new(
-                    Code::COLLECT_FAILED,
-                    format!("the agent of {node} did not send {plugin} within {COLLECT_TIMEOUT:?}"),
-                )
-                .hint("see the agent's log, then try again")
-            })?;
+        let version = self.obtain_release(&node, &plugin, digest).await?;
 
         Ok(v1::CollectResponse {
             digest: digest.to_string(),
@@ -160,6 +123,61 @@ impl Api {
                 .into_iter()
                 .map(|(id, _)| id.to_string())
                 .collect(),
+        })
+    }
+
+    /// The node's unmanaged copy of the plugin and its digest, if it has files to adopt.
+    fn find_adoptable_copy(
+        &self,
+        node: &NodeId,
+        plugin: &PluginName,
+    ) -> Result<(FoundPlugin, Digest), Fault> {
+        let copy = self.find_unmanaged_copy(node, plugin).ok_or_else(|| {
+            Fault::new(
+                Code::NOTHING_TO_ADOPT,
+                format!("{plugin} is not on node {node}, or was installed there by kctl"),
+            )
+            .hint(format!("kctl node get {node}"))
+        })?;
+        if copy.external {
+            let message = format!(
+                "{plugin} runs in a plugin server on node {node}, so it has no files to adopt"
+            );
+            return Err(Fault::new(Code::NOTHING_TO_ADOPT, message)
+                .hint("if it is in Go: kctl plugin install ./EXECUTABLE --replace --all-nodes"));
+        }
+        let Some(digest) = copy.digest else {
+            return Err(Fault::new(
+                Code::PATH_NOT_FOUND,
+                format!("cannot find the files of {plugin} on node {node}"),
+            )
+            .hint(SuggestedCommand::new("doctor").node(node)));
+        };
+        Ok((copy, digest))
+    }
+
+    /// Asks the agent to upload the release unless it is registered, and returns its version.
+    async fn obtain_release(
+        &self,
+        node: &NodeId,
+        plugin: &PluginName,
+        digest: Digest,
+    ) -> Result<String, Fault> {
+        if self.release_version(&digest).is_none() {
+            let request = AgentRequest::Collect {
+                plugin: plugin.clone(),
+                digest,
+            };
+            self.ask_agent(node, request)?;
+        }
+
+        let version = tokio::time::timeout(COLLECT_TIMEOUT, self.wait_for_release(&digest)).await;
+        version.ok().flatten().ok_or_else(|| {
+            Fault::new(
+                Code::COLLECT_FAILED,
+                format!("the agent of {node} did not send {plugin} within {COLLECT_TIMEOUT:?}"),
+            )
+            .hint("see the agent's log, then try again")
         })
     }
 
@@ -198,8 +216,8 @@ impl NodeService for Api {
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let group = self.accept_as_leader(request).await?.group;
-        let group_nodes = self.publisher.view(|sources| sources.node_ids());
-        let nodes = group_nodes
+        let node_ids = self.publisher.view(|sources| sources.node_ids());
+        let nodes = node_ids
             .iter()
             .map(|id| self.publisher.view(|sources| sources.node(id)))
             .filter(|node| group.is_empty() || node.group == group);
@@ -294,6 +312,8 @@ impl NodeService for Api {
     ) -> Result<Response<v1::NodesResponse>, Status> {
         let request = self.accept_as_leader(request).await?;
         let nodes = self.parse_registered_nodes(std::slice::from_ref(&request.node))?;
+
+        // With `--attest`, a person states that the machine no longer exists.
         if request.attested && nodes.iter().any(|node| self.inventory.is_connected(node)) {
             let message = format!(
                 "the agent of node {} is connected, so the node still exists",
@@ -306,6 +326,7 @@ impl NodeService for Api {
                 ))
                 .into());
         }
+
         let change = match (request.attested, request.keep_plugins, request.cancel) {
             (attested, false, false) => NodeChange::Decommission { attested },
             (false, true, false) => NodeChange::LeaveWithPlugins,

@@ -113,6 +113,9 @@ impl PluginService for Api {
         let decision = self
             .publisher
             .view(|sources| admission::install(sources, &request))?;
+
+        // A dry run uploads nothing, so only the request's architectures show that the release is
+        // in Go. The operation's own warnings would miss this one.
         let warning = match &decision {
             Decision::Start(plan) if !request.architectures.is_empty() => self
                 .publisher
@@ -120,7 +123,6 @@ impl PluginService for Api {
             _ => None,
         };
 
-        // The plan of a dry run does not know the runtime of a release that is not uploaded.
         let mut accepted = self.execute_decision(decision, request.dry_run).await?;
         if let Some(warning) = warning
             && !accepted.warnings.contains(&warning)

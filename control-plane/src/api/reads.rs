@@ -14,20 +14,19 @@ use crate::http::{Gauges, MemberReads, Readiness};
 #[tonic::async_trait]
 impl MemberReads for Api {
     fn readiness(&self) -> Readiness {
-        let awaits_token = self.identity.config.tls.admin_token_file.is_some();
-        match self.publisher.leader_url() {
-            Some(_)
-                if awaits_token
-                    && !self.consensus.with_state(|state| state.access.is_secured()) =>
-            {
-                let message = "the new cluster does not have its first administrator's token yet";
-                Err(Fault::new(Code::NO_QUORUM, message).hint("try again in a few seconds"))
-            }
-            Some(_) => Ok(()),
-            None => {
-                Err(Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status"))
-            }
+        if self.publisher.leader_url().is_none() {
+            return Err(
+                Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status")
+            );
         }
+
+        // A client that has the configured token would be rejected until the cluster stores it.
+        let has_configured_token = self.identity.config.tls.admin_token_file.is_some();
+        if has_configured_token && !self.consensus.with_state(|state| state.access.is_secured()) {
+            let message = "the new cluster does not have its first administrator's token yet";
+            return Err(Fault::new(Code::NO_QUORUM, message).hint("try again in a few seconds"));
+        }
+        Ok(())
     }
 
     fn gauges(&self) -> Gauges {

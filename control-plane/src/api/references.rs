@@ -38,7 +38,8 @@ pub(super) struct ReferenceQueries {
 }
 
 impl ReferenceQueries {
-    /// Registers a request and returns the message for it.
+    /// Turns any request for the agent into its message. Only a query for references is answered
+    /// over the session, so only that is remembered.
     pub(super) fn register(&mut self, request: AgentRequest) -> ToAgent {
         match request {
             AgentRequest::Collect { plugin, digest } => ToAgent::Collect(pb::Collect {
@@ -110,6 +111,7 @@ fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp)
 }
 
 impl Api {
+    /// Describes what a removal would delete: files, and Kong's configurations of the plugin.
     pub(super) async fn preview_removal(&self, operation: &Operation) -> v1::RemovePreview {
         let files = match operation.method {
             Method::Path { .. } => 0,
@@ -167,11 +169,10 @@ impl Api {
         &self,
         operation: &Operation,
     ) -> Result<Vec<(NodeId, pb::References)>, Fault> {
-        if self
+        let owner = self
             .publisher
-            .view(|sources| ConfigOwner::of(&sources, &operation.group))
-            != ConfigOwner::Group
-        {
+            .view(|sources| ConfigOwner::of(&sources, &operation.group));
+        if owner != ConfigOwner::Group {
             let message = "kctl does not check the control plane of these data planes";
             return Err(Fault::new(Code::NO_ADMIN_API, message));
         }
@@ -237,6 +238,7 @@ impl Api {
     }
 }
 
+/// Describes one configuration. `declared_in` is its declarative file, and empty with a database.
 /// `in_files`: kctl manages its entries in the declarative configurations of the group.
 fn entity_view(
     node: &NodeId,
@@ -246,6 +248,7 @@ fn entity_view(
 ) -> v1::EntityView {
     let managed = in_files && reference.tagged && !declared_in.is_empty();
     let entity = reference.entity.unwrap_or_default();
+    // A row in a shared database belongs to no single node.
     let node = if declared_in.is_empty() {
         String::new()
     } else {

@@ -44,7 +44,8 @@ fn unmanaged_control_plane_note(operation: &Operation) -> String {
         _ => "it needs the plugin before you configure it",
     };
     format!(
-        "The control plane of these data planes has no agent: {consequence} (Konnect: upload schema.lua)."
+        "The control plane of these data planes has no agent: {consequence} (Konnect: upload \
+         schema.lua)."
     )
 }
 
@@ -62,8 +63,8 @@ fn data_plane_note(sources: &ViewSources<'_>, operation: &Operation) -> Option<S
         record.and_then(|record| record.release) != Some(*release)
     })?;
     Some(format!(
-        "The data planes of group {peer} use the configuration of this group, but do not have {plugin} {}. Install it there \
-         too before you configure it (--group {peer}).",
+        "The data planes of group {peer} use the configuration of this group, but do not have \
+         {plugin} {}. Install it there too before you configure it (--group {peer}).",
         operation.version
     ))
 }

@@ -18,7 +18,8 @@ impl Api {
             return String::new();
         }
         format!(
-            "Kong keeps the tables of {} and their rows: {}. Drop them once you no longer need them.",
+            "Kong keeps the tables of {} and their rows: {}. Drop them once you no longer need \
+             them.",
             operation.plugin,
             tables.join(", ")
         )
@@ -54,11 +55,11 @@ fn parse_created_tables(sql: &str) -> Vec<String> {
         .filter(|word| !word.is_empty());
     let mut tables = Vec::new();
     while let Some(word) = words.next() {
-        if !word.eq_ignore_ascii_case("create")
-            || !words
+        let is_create_table = word.eq_ignore_ascii_case("create")
+            && words
                 .next()
-                .is_some_and(|w| w.eq_ignore_ascii_case("table"))
-        {
+                .is_some_and(|next| next.eq_ignore_ascii_case("table"));
+        if !is_create_table {
             continue;
         }
         let name =
@@ -74,8 +75,9 @@ mod tests {
 
     #[test]
     fn tables_are_found_in_the_sql_of_migrations() {
-        let text = "up = [[ CREATE TABLE IF NOT EXISTS \"a_b\" (\"id\" UUID);\ncreate table c(id int);\n\
-                    CREATE INDEX IF NOT EXISTS x ON a_b (id); ]]";
+        let text = "up = [[ CREATE TABLE IF NOT EXISTS \"a_b\" (\"id\" UUID);\n\
+            create table c(id int);\n\
+            CREATE INDEX IF NOT EXISTS x ON a_b (id); ]]";
         assert_eq!(parse_created_tables(text), ["a_b", "c"]);
         assert!(parse_created_tables("return { '000_base' }").is_empty());
     }

@@ -25,17 +25,18 @@ impl Api {
             id: request::parse_request_id(&request.request_id)?,
             body: request::body_hash(request),
         };
-        match self
+        let obstacle = self
             .publisher
-            .view(|sources| admission::obstacle_to_undo(sources, request))?
-        {
+            .view(|sources| admission::obstacle_to_undo(sources, request))?;
+        match obstacle {
             None => {}
-            // The abort has the undo's key, so that a retry of the undo does not go back one more
-            // revision.
+            // The operation causes the harm, so its abort is the whole undo. The abort has the
+            // undo's key, so that a retry of the undo does not go back one more revision.
             Some(Obstacle::Harmful(operation)) => {
                 self.abort_for_undo(&operation, key).await?;
                 return Ok(Decision::Known(operation));
             }
+            // The undo follows the abort and needs its key itself, so the abort gets a derived one.
             Some(Obstacle::InTheWay(operation)) => {
                 let id = derive_request_id(&key.id, &request.group, operation.as_str());
                 self.abort_for_undo(&operation, RequestKey { id, ..key })
@@ -44,10 +45,12 @@ impl Api {
             }
             Some(Obstacle::Ending(operation)) => self.wait_for_end(&operation).await,
         }
+
         self.publisher
             .view(|sources| admission::undo(sources, request))
     }
 
+    /// Aborts the operation. It is no error if it is rolling back already.
     async fn abort_for_undo(&self, operation: &OperationId, key: RequestKey) -> Result<(), Fault> {
         let reason = "an undo was requested while clients suffered";
         let dry_run = false;

@@ -142,7 +142,8 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
         return Err(Fault::new(
             Code::DIGEST_MISMATCH,
             format!(
-                "the header does not match the uploaded bytes, which have the digest {} and the plugin {}",
+                "the header does not match the uploaded bytes, which have the digest {} and the \
+                 plugin {}",
                 package.digest(),
                 package.plugin
             ),

@@ -1,4 +1,7 @@
 //! Both ends of `PeerService`, with which members transfer artifacts and report their holdings.
+//!
+//! A member's *holdings* are its report about itself: applied index, missing artifacts, version,
+//! certificate and keys.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -38,6 +41,7 @@ async fn with_timeout<T>(
     answer.map_err(|status| Fault::from_status(&status).0)
 }
 
+/// Copies an artifact to the member at `url`.
 pub(super) async fn send(
     url: &str,
     dialer: &Dialer,
@@ -71,6 +75,7 @@ pub(super) async fn send(
     }
 }
 
+/// Downloads an artifact from the member at `url`. The caller verifies its digest.
 pub(super) async fn fetch(
     url: &str,
     dialer: &Dialer,

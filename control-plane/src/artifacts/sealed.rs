@@ -85,7 +85,10 @@ pub(crate) fn missing_key_error(member: &str, id: &str) -> Fault {
         Code::SEALING_KEY_WRONG,
         format!("{member} does not have the key {id}, which seals the cluster's secrets"),
     )
-    .hint("put that key into its sealing_key_file; to change keys, keep it on the line below the new one")
+    .hint(
+        "put that key into its sealing_key_file; to change keys, keep it on the line below the \
+         new one",
+    )
 }
 
 #[cfg(test)]

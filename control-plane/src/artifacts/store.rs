@@ -1,7 +1,8 @@
 //! The local files of the artifact store: one directory, with each file named by its digest.
 //!
-//! A release is `<digest>.tar`, and sealed entities are `<digest>.sealed`. Files are written
-//! atomically, and only after their content was checked against the digest.
+//! A release is `<digest>.tar`, and encrypted plugin configurations (*sealed entities*) are
+//! `<digest>.sealed`. Files are written atomically, and only after their content was checked
+//! against the digest.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -44,14 +45,12 @@ pub(super) fn is_sealed(blob: &Blob) -> bool {
 
 /// Name of the file with these bytes, in the store and in a backup.
 pub(crate) fn file_name(digest: &Digest, blob: &Blob) -> String {
-    name_with_extension(
-        digest,
-        if is_sealed(blob) {
-            SEALED_EXTENSION
-        } else {
-            RELEASE_EXTENSION
-        },
-    )
+    let extension = if is_sealed(blob) {
+        SEALED_EXTENSION
+    } else {
+        RELEASE_EXTENSION
+    };
+    name_with_extension(digest, extension)
 }
 
 #[derive(Debug)]
@@ -168,7 +167,7 @@ pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     .hint("send it again"))
 }
 
-/// Checks an artifact on another thread; see [`Package::outline`].
+/// Parses and checks a release's artifact on another thread; see [`Package::outline`].
 pub(crate) async fn outline(blob: Blob) -> Result<Package, Fault> {
     let read = spawn_blocking(move || Package::outline(blob.reader())).await;
     read.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))

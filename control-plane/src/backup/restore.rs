@@ -3,7 +3,8 @@
 //!
 //! Every member of the new cluster is restored from the same file with the same epoch. No cluster
 //! had that epoch before, so members and agents of the former cluster can be told apart. The new
-//! log starts far after the end of the former one, so that no grant is given twice.
+//! log starts far after the end of the former one, because log positions serve as *grants*, which
+//! permit a node to act. No grant may be given twice.
 //!
 //! The epoch is the time in seconds. Members and agents of different epochs reject each other.
 
@@ -91,6 +92,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         write_synced(&artifacts.join(file_name(digest, blob)), blob).map_err(io_fault)
     })?;
 
+    // Turn the state into that of the new cluster.
     let mut state = backup.state;
     let former_epoch = state.epoch;
     let epoch = choose_epoch(options.epoch, former_epoch)?;

@@ -85,14 +85,7 @@ pub(super) async fn serve(
         (header::ETAG, etag.clone()),
         (header::CACHE_CONTROL, CACHE_FOREVER.into()),
     ];
-    let cached_etags = headers
-        .get_all(header::IF_NONE_MATCH)
-        .iter()
-        .filter_map(|v| v.to_str().ok());
-    if cached_etags
-        .flat_map(|v| v.split(','))
-        .any(|tag| tag.trim().trim_start_matches("W/") == etag)
-    {
+    if is_cached_by_client(&headers, &etag) {
         return (StatusCode::NOT_MODIFIED, caching).into_response();
     }
     (
@@ -101,4 +94,14 @@ pub(super) async fn serve(
         asset.body,
     )
         .into_response()
+}
+
+/// Whether `If-None-Match` lists `etag`, as a strong or a weak tag.
+fn is_cached_by_client(headers: &HeaderMap, etag: &str) -> bool {
+    headers
+        .get_all(header::IF_NONE_MATCH)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|list| list.split(','))
+        .any(|tag| tag.trim().trim_start_matches("W/") == etag)
 }

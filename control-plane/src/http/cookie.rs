@@ -39,20 +39,15 @@ impl Sessions {
         }
     }
 
-    /// The cookie for a token.
+    /// Begins a session for a token, and returns the value of its cookie.
     pub(super) async fn begin(&self, token: &str) -> Result<String, Fault> {
         let session = Session {
             token: token.to_owned(),
             until: Timestamp::now().plus_ms(LIFETIME_MS),
         };
-        Ok(hex::encode(
-            self.vault
-                .seal(
-                    SEALING_CONTEXT,
-                    &serde_json::to_vec(&session).unwrap_or_default(),
-                )
-                .await?,
-        ))
+        let json = serde_json::to_vec(&session).unwrap_or_default();
+        let sealed = self.vault.seal(SEALING_CONTEXT, &json).await?;
+        Ok(hex::encode(sealed))
     }
 
     /// Unseals a cookie. The digest of the sealed bytes is the session's id.
@@ -74,6 +69,7 @@ impl Sessions {
         (!has_ended && Timestamp::now() < until).then_some(token)
     }
 
+    /// Logs a session out. Only this member remembers that.
     pub(super) fn end(&self, cookie: &str) {
         let Some((id, session)) = self.open(cookie) else {
             return;

@@ -34,7 +34,8 @@ pub(super) async fn stream(mut request: PageRequest) -> Response {
     let events = async_stream::stream! {
         for await view in views {
             // Views contain only strings and numbers, so this does not fail.
-            yield Event::default().event("status").data(serde_json::to_string(&*view).unwrap_or_default());
+            let json = serde_json::to_string(&*view).unwrap_or_default();
+            yield Event::default().event("status").data(json);
             request.view = view;
             yield fragment(&page::overview(&request).await);
         }
@@ -83,10 +84,11 @@ pub(super) fn sse_response(
     let events = events
         .take_until(shared.state.shutdown.clone().cancelled_owned())
         .enumerate()
-        .map(move |(n, event)| {
+        .map(move |(index, event)| {
             // Released when the client disconnects and the stream is dropped.
             let _permit = &permit;
-            Ok::<_, Infallible>(if n == 0 {
+            // The first event also tells the browser how soon to reconnect.
+            Ok::<_, Infallible>(if index == 0 {
                 event.retry(RECONNECT_DELAY)
             } else {
                 event

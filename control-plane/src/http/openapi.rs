@@ -21,9 +21,10 @@ use crate::access::table::{self, AccessRule};
 /// The hint for a request that does not have the documented form.
 pub(super) const HINT: &str = "GET /api/v1/openapi.json describes the request";
 
-const INTRODUCTION: &str = "Each `POST` calls the gRPC method of that name; a follower forwards it to the leader. A field that \
-    is left out of a request has its default value. Each `GET` reads the view of the answering member. A cluster without \
-    encryption needs no token. Clients must accept fields and words that they do not know.";
+const INTRODUCTION: &str = "Each `POST` calls the gRPC method of that name; a follower forwards it \
+    to the leader. A field that is left out of a request has its default value. Each `GET` reads \
+    the view of the answering member. A cluster without encryption needs no token. Clients must \
+    accept fields and words that they do not know.";
 
 pub(super) async fn show() -> Response {
     static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());
@@ -46,6 +47,7 @@ fn document() -> Value {
         );
     }
 
+    // One tag for each gRPC service, and one for all `GET` routes.
     let services = POOL
         .services()
         .filter(|service| service.package_name() == PACKAGE);
@@ -55,14 +57,23 @@ fn document() -> Value {
             comment(&service.parent_file(), service.path()),
         )
     });
-    let reads = json!({ "name": reads::TAG, "description": "Reads that every member answers, also without a leader." });
+    let reads = json!({
+        "name": reads::TAG,
+        "description": "Reads that every member answers, also without a leader.",
+    });
+
     let error = json!({
-        "description": "The request failed. 503 means that no leader answered, or an agent, Kong or member that the request needs; a change may have taken effect.",
+        "description": "The request failed. 503 means that no leader answered, or an agent, Kong \
+            or member that the request needs; a change may have taken effect.",
         "content": { JSON: { "schema": schemas.fault() } },
     });
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "kctl", "version": env!("CARGO_PKG_VERSION"), "description": INTRODUCTION },
+        "info": {
+            "title": "kctl",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": INTRODUCTION,
+        },
         "servers": [{ "url": "/" }],
         "tags": tags.chain([reads]).collect::<Vec<_>>(),
         "paths": paths,
@@ -70,7 +81,11 @@ fn document() -> Value {
             "schemas": schemas.into_components(),
             "responses": { "Error": error },
             "securitySchemes": {
-                "token": { "type": "http", "scheme": "bearer", "description": "From `kctl auth token create`." },
+                "token": {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": "From `kctl auth token create`.",
+                },
             },
         },
     })
@@ -95,6 +110,8 @@ fn describe_method(method: &Method, schemas: &mut Schemas) -> Value {
     }
     operation["requestBody"] =
         json!({ "required": true, "content": { JSON: { "schema": input } } });
+
+    // A method that takes a file also accepts it as the raw body, with other fields in the query.
     if let Some(file) = method.file_field() {
         operation["requestBody"]["description"] =
             format!("JSON, or only the content of `{}`.", file.name()).into();
@@ -116,11 +133,13 @@ fn describe_response(method: &Method, schemas: &mut Schemas) -> Value {
     let output = method.descriptor.output();
     let mut response = match method.output() {
         Output::Json => json_response(output.name(), schemas.response(&output)),
-        Output::Bytes(_) => {
-            json!({ "description": "The content of the file.", "content": { BYTES: binary_schema() } })
-        }
+        Output::Bytes(_) => json!({
+            "description": "The content of the file.",
+            "content": { BYTES: binary_schema() },
+        }),
         Output::JsonLines => json!({
-            "description": "One object a line. If the stream fails, the last line has `error` in place of `result`.",
+            "description": "One object a line. If the stream fails, the last line has `error` in \
+                place of `result`.",
             "content": { JSON_LINES: { "schema": {
                 "type": "object",
                 "properties": { "result": schemas.response(&output), "error": schemas.fault() },
@@ -197,10 +216,13 @@ fn json_response(name: &str, schema: Value) -> Value {
 }
 
 fn parameter(name: &str, location: &str, json_type: &str, description: String) -> Value {
-    with_description(
-        json!({ "name": name, "in": location, "required": location == "path", "schema": { "type": json_type } }),
-        description,
-    )
+    let parameter = json!({
+        "name": name,
+        "in": location,
+        "required": location == "path",
+        "schema": { "type": json_type },
+    });
+    with_description(parameter, description)
 }
 
 fn binary_schema() -> Value {

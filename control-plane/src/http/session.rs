@@ -44,21 +44,19 @@ fn token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
         .token(cookie(headers, SESSION_COOKIE)?)
 }
 
-fn check_csrf_token(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault> {
-    viewer::check_csrf_token(
-        &cookie(headers, name)
-            .map(derive_csrf_token)
-            .unwrap_or_default(),
-        value,
-    )
+/// Checks that a form's CSRF token was derived from the named cookie.
+fn check_csrf_token(headers: &HeaderMap, cookie_name: &str, given: &str) -> Result<(), Fault> {
+    let expected = cookie(headers, cookie_name).map(derive_csrf_token);
+    viewer::check_csrf_token(&expected.unwrap_or_default(), given)
 }
 
 /// The middleware that authorizes a request, and attaches its [`Caller`] and [`Viewer`].
 pub(super) async fn admit(State(shared): Context, mut request: Request, next: Next) -> Response {
-    let (Some(authorizer), Some(path)) = (
-        &shared.state.authorizer,
-        request.extensions().get::<MatchedPath>(),
-    ) else {
+    let Some(authorizer) = &shared.state.authorizer else {
+        return next.run(request).await;
+    };
+    let Some(path) = request.extensions().get::<MatchedPath>() else {
+        // No route matched, so the fallback answers with 404.
         return next.run(request).await;
     };
 
@@ -71,6 +69,7 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
 
     let peer = request.extensions().get::<ConnectionPeer>().cloned();
     let session = cookie(request.headers(), SESSION_COOKIE).map(str::to_owned);
+    // Only the dashboard's routes accept the cookie.
     let token = if rule.browsers {
         token(&shared, request.headers())
     } else {
@@ -151,6 +150,7 @@ fn reject(
         && !headers.contains_key(header::AUTHORIZATION);
 
     if is_page && needs_login {
+        // The form says why a session no longer works: its token was rejected, or it has ended.
         let error = match (token, cookie(headers, SESSION_COOKIE)) {
             (Some(_), _) => fault.message.as_str(),
             (None, Some(_)) => "your session has ended",
@@ -213,6 +213,7 @@ fn login_page(
     next: &str,
     status: StatusCode,
 ) -> Response {
+    // Keep the nonce, so that a login form in another tab stays valid.
     let existing_nonce =
         cookie(headers, LOGIN_COOKIE).filter(|hex| hex.len() == 2 * LOGIN_NONCE_BYTES);
     let nonce = existing_nonce.map_or_else(
@@ -244,6 +245,7 @@ pub(super) async fn show_login(State(shared): Context, headers: HeaderMap) -> Re
 #[derive(Deserialize)]
 pub(super) struct Login {
     token: String,
+    /// The CSRF token.
     form: String,
     /// The page that the person asked for.
     #[serde(default)]
@@ -262,6 +264,7 @@ fn safe_redirect(path: &str) -> &str {
     }
 }
 
+/// `POST /login`: exchanges a token for a session cookie, or shows the form again with the error.
 pub(super) async fn login(
     State(shared): Context,
     headers: HeaderMap,
@@ -273,11 +276,14 @@ pub(super) async fn login(
         .as_ref()
         .filter(|authorizer| authorizer.requires_credentials());
     let (Some(authorizer), Some(sessions)) = (authorizer, &shared.sessions) else {
+        // This cluster needs no login.
         return Redirect::to("/").into_response();
     };
+
     let token = fields.token.trim();
     let new_session = async {
         check_csrf_token(&headers, LOGIN_COOKIE, &fields.form)?;
+        // A token may log in if it may read the overview.
         let rule = table::find("GET /")
             .ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
         authorizer
@@ -305,6 +311,7 @@ pub(super) async fn login(
 
 #[derive(Deserialize)]
 pub(super) struct Logout {
+    /// The CSRF token.
     form: String,
 }
 
@@ -313,21 +320,17 @@ pub(super) async fn logout(
     headers: HeaderMap,
     Form(fields): Form<Logout>,
 ) -> Response {
-    match check_csrf_token(&headers, SESSION_COOKIE, &fields.form) {
-        Ok(()) => {
-            if let (Some(sessions), Some(session)) =
-                (&shared.sessions, cookie(&headers, SESSION_COOKIE))
-            {
-                sessions.end(session);
-            }
-            let ended = [(
-                header::SET_COOKIE,
-                set_cookie_value(SESSION_COOKIE, "", "; Max-Age=0"),
-            )];
-            (ended, Redirect::to("/")).into_response()
-        }
-        Err(fault) => fault_response(status_of(&fault), &fault),
+    if let Err(fault) = check_csrf_token(&headers, SESSION_COOKIE, &fields.form) {
+        return fault_response(status_of(&fault), &fault);
     }
+
+    if let Some(sessions) = &shared.sessions
+        && let Some(session) = cookie(&headers, SESSION_COOKIE)
+    {
+        sessions.end(session);
+    }
+    let expired_cookie = set_cookie_value(SESSION_COOKIE, "", "; Max-Age=0");
+    ([(header::SET_COOKIE, expired_cookie)], Redirect::to("/")).into_response()
 }
 
 #[cfg(test)]

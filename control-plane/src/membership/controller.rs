@@ -1,7 +1,8 @@
 //! The leader's loop that makes Raft's configuration match the wanted members.
 //!
-//! Each round asks the members for their holdings and makes at most one change. It also raises the
-//! feature level and changes the sealing key, because both wait for reports from all members.
+//! Each round asks the members for their *holdings* (applied index, missing artifacts, version and
+//! keys), and makes at most one change. It also raises the feature level and changes the sealing
+//! key, because both wait for reports from all members.
 
 use std::time::Duration;
 
@@ -45,14 +46,7 @@ async fn reconcile(
     let mut applied = consensus.watch_applied();
     loop {
         let holdings = artifacts.holdings().await;
-        holdings_sender.send_if_modified(|old| {
-            let changed = old
-                .iter()
-                .map(without_index)
-                .ne(holdings.iter().map(without_index));
-            old.clone_from(&holdings);
-            changed
-        });
+        publish_holdings(holdings_sender, &holdings);
         if let Err(fault) = levels::raise(consensus, &holdings).await {
             tracing::warn!(%fault, "cannot raise the feature level; retrying");
         }
@@ -62,18 +56,7 @@ async fn reconcile(
 
         let wanted = consensus.with_state(|state| state.members.clone());
         if let Some(change) = with_members(consensus, &holdings, next_change) {
-            tracing::info!(?change, "changing the membership");
-            let result = match change {
-                MembershipChange::AddLearner(id, address) => {
-                    consensus.add_learner(id, address).await
-                }
-                MembershipChange::Promote(id) => consensus.promote(id).await,
-                MembershipChange::HandOver(to) => consensus.transfer_leadership(to).await,
-                MembershipChange::TakeOut(id) => consensus.remove_member(id).await,
-            };
-            if let Err(fault) = result {
-                tracing::warn!(%fault, "cannot change the membership; retrying");
-            }
+            apply_change(consensus, change).await;
         }
 
         let is_settled = wanted
@@ -88,6 +71,32 @@ async fn reconcile(
         let members_changed =
             applied.wait_for(|_| consensus.with_state(|state| state.members != wanted));
         let _ = tokio::time::timeout(pause, members_changed).await;
+    }
+}
+
+/// Stores the reports, but wakes watchers only if more than an index has changed.
+fn publish_holdings(sender: &watch::Sender<HoldingsByMember>, holdings: &HoldingsByMember) {
+    sender.send_if_modified(|old| {
+        let changed = old
+            .iter()
+            .map(without_index)
+            .ne(holdings.iter().map(without_index));
+        old.clone_from(holdings);
+        changed
+    });
+}
+
+/// Only logs a failure, because the next round finds the same change due.
+async fn apply_change(consensus: &Consensus, change: MembershipChange) {
+    tracing::info!(?change, "changing the membership");
+    let result = match change {
+        MembershipChange::AddLearner(id, address) => consensus.add_learner(id, address).await,
+        MembershipChange::Promote(id) => consensus.promote(id).await,
+        MembershipChange::HandOver(to) => consensus.transfer_leadership(to).await,
+        MembershipChange::TakeOut(id) => consensus.remove_member(id).await,
+    };
+    if let Err(fault) = result {
+        tracing::warn!(%fault, "cannot change the membership; retrying");
     }
 }
 

@@ -56,11 +56,16 @@ pub async fn run(
             Ok(()) => tracing::info!(%url, "the cluster accepted this member"),
             Err(fault) if PERMANENT_REJECTIONS.contains(&fault.code) => return Err(fault),
             Err(fault) => {
-                tracing::info!(%url, %fault, "the cluster has not accepted this member yet; retrying")
+                tracing::info!(
+                    %url,
+                    %fault,
+                    "the cluster has not accepted this member yet; retrying"
+                )
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
 
+    // A task that returned would stop the member.
     std::future::pending().await
 }

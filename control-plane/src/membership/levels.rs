@@ -1,9 +1,12 @@
 //! Raises the cluster's feature level when all members support it, and holds back commands that
 //! need more.
 //!
-//! Members report their level when the leader asks for their holdings. The cluster's level is also
-//! the first byte of a snapshot, and a file in the data directory. Agents get specs cut to their
-//! own level.
+//! A *feature level* numbers the commands and stored fields that a build understands, so that old
+//! and new members can share a log during an upgrade.
+//!
+//! Members name their level in their reports to the leader (*holdings*). The cluster's level is
+//! also the first byte of a snapshot, and a file in the data directory. Agents get specs cut to
+//! their own level.
 
 use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
@@ -39,6 +42,7 @@ impl Levels {
             return Ok(());
         }
 
+        // The members may have been upgraded since they were last asked.
         let holdings = self.artifacts.holdings().await;
         raise(&self.consensus, &holdings).await?;
         if is_allowed() {
@@ -55,8 +59,8 @@ impl Levels {
 /// `NO_QUORUM`.
 pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) -> Result<(), Fault> {
     let reachable_level = || consensus.with_state(|state| next_level(state, holdings));
-    // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a
-    // member.
+    // Decide again after a linearizable read: a leader that has not applied its whole log yet may
+    // take the cluster for a new one, or miss a member.
     if reachable_level().is_none() || consensus.ensure_linearizable().await.is_err() {
         return Ok(());
     }

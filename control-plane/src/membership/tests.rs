@@ -40,7 +40,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Members 1 to 3, 1 leads.
+    /// Voters 1 to 3, of which 1 leads. A member with a higher id has a longer log.
     fn new() -> Self {
         let all = 1..=3;
         Self {

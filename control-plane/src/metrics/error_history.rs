@@ -72,6 +72,7 @@ impl ErrorHistory {
     pub fn query(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> ErrorSlots {
         let all_series = self.lock();
         let series = all_series.get(&(group.to_owned(), plugin.to_owned()));
+        // The empty version sorts first, so this range has all versions of these times.
         let keys = (times.start, String::new())..(times.end, String::new());
         let slots = series
             .into_iter()

@@ -85,12 +85,14 @@ impl Tally {
     pub(super) fn count(&mut self, view: &StatusView) {
         self.update_series(view);
 
+        // The map is built anew, which forgets the nodes that have gone.
         let mut previous_counts = std::mem::take(&mut self.nodes);
         for node in &view.nodes {
             let has_current_counts = is_reporting(node);
             let previous = previous_counts.remove_entry(&node.id);
             let is_first_report = previous.is_none();
             if is_first_report && !has_current_counts {
+                // A blank report must not become the baseline for later growth.
                 continue;
             }
             let (id, mut last) =
@@ -119,12 +121,8 @@ impl Tally {
             release.is_ongoing |= error.ongoing;
         }
         for ((plugin, version), ReleaseErrors { count, is_ongoing }) in releases {
-            let errors = record_growth(
-                last.errors
-                    .entry((plugin.clone(), version.clone()))
-                    .or_default(),
-                count,
-            );
+            let key = (plugin.clone(), version.clone());
+            let errors = record_growth(last.errors.entry(key).or_default(), count);
             // An agent that restarts finds old errors in Kong's log again.
             if errors > 0 && is_ongoing && !is_first_report {
                 self.counters
@@ -172,6 +170,7 @@ impl Tally {
 /// Whether the node's counts are current. An agent that has just connected has a blank report, and
 /// a member that leads again may still have reports from its former term.
 fn is_reporting(node: &NodeView) -> bool {
+    // The view has `last_seen` only for a silent agent.
     node.observed_generation > 0 && node.last_seen.is_none()
 }
 

@@ -49,6 +49,7 @@ async fn ask_leader(
     network: Network,
     local_barrier: ReadBarrier,
 ) -> ReadIndex {
+    // The block releases the metrics before the `await`.
     let remote_leader = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -60,6 +61,7 @@ async fn ask_leader(
     };
     match remote_leader {
         Some((leader, address)) => network.peer(leader, &address).read_index().await,
+        // This member leads. If no member does, this fails, and the round is repeated.
         None => local_barrier.wait_for_read_index().await,
     }
 }
@@ -70,8 +72,8 @@ fn shutting_down() -> Fault {
 
 impl Consensus {
     /// Returns when [`Self::with_state`] shows every write that was acknowledged before this call.
-    /// Unlike [`Self::linearizable`], it works on every member, and waits for as long as there is
-    /// no leader. Cancel-safe.
+    /// Unlike [`Self::ensure_linearizable`], it works on every member, and waits for as long as
+    /// there is no leader. Cancel-safe.
     pub async fn catch_up(&self) -> Result<(), Fault> {
         let index = loop {
             match self.catch_up.rounds.wait_for_read_index().await {

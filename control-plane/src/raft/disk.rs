@@ -94,8 +94,14 @@ pub struct SledDisk {
 }
 
 pub(super) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::STORE_CORRUPT, format!("the store in {} is damaged: {what}", path.display()))
-        .hint("replace this member with a new one that has a new id and an empty data directory; kctl does not repair a store")
+    Fault::new(
+        Code::STORE_CORRUPT,
+        format!("the store in {} is damaged: {what}", path.display()),
+    )
+    .hint(
+        "replace this member with a new one that has a new id and an empty data directory; \
+         kctl does not repair a store",
+    )
 }
 
 /// Why a record cannot be decoded: a later build wrote it, or it is damaged.
@@ -217,6 +223,7 @@ impl Disk for SledDisk {
         }
         self.db.apply_batch(batch).map_err(io::Error::other)?;
         self.db.flush().map_err(io::Error::other)?;
+        // A bug that tests plant, to prove that they detect lost writes.
         if Mutant::NoFdatasync.is_planted() {
             return Ok(());
         }

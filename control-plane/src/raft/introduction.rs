@@ -1,5 +1,5 @@
-//! Introduces this member to the others: it exchanges the [`super::roster`], which names each
-//! member's store.
+//! Introduces this member to the others. They exchange the [`super::roster`], which maps each
+//! member to the random id of its store on disk.
 //!
 //! A *founder* is one of the members that a new cluster is configured with. A founder with an empty
 //! store either starts for the first time or has lost its store. It asks the other founders which
@@ -67,7 +67,11 @@ impl Introduction {
             tokio::select! {
                 biased;
                 _ = roster.wait_until_ended() => return,
-                founded = self.found_cluster(&founders) => if let Err(fault) = founded { return roster.end(fault) },
+                founded = self.found_cluster(&founders) => {
+                    if let Err(fault) = founded {
+                        return roster.end(fault);
+                    }
+                }
             }
         }
         self.spread_roster().await;
@@ -78,40 +82,21 @@ impl Introduction {
     /// # Errors
     /// `MEMBER_ID_REUSED`, and those of [`Self::take_part`].
     async fn found_cluster(&self, founders: &Members) -> Result<(), Fault> {
-        // Ask first, so that no member records a store that another one rejects.
+        // The first exchange does not name this store yet, so that no member records a store that
+        // another one rejects. The second one has a majority record it.
         self.ask_majority(founders, WAIT_FOR_ALL).await?;
         self.network.roster.add_own_store()?;
         self.ask_majority(founders, Duration::ZERO).await?;
         self.take_part(founders).await
     }
 
-    /// Exchanges rosters until all founders answer, or after `wait_for_all` a majority that
-    /// includes this one.
+    /// Exchanges rosters until all founders answer. Once `wait_for_all` has passed, a majority that
+    /// includes this founder is enough.
     async fn ask_majority(&self, founders: &Members, wait_for_all: Duration) -> Result<(), Fault> {
-        let roster = &self.network.roster;
-        let own_id = roster.member;
         let started_at = Instant::now();
         let mut has_warned = false;
         loop {
-            let others = founders.iter().filter(|(id, _)| **id != own_id);
-            let answers =
-                others.map(|(id, address)| async move { (*id, self.exchange(*id, address).await) });
-            let mut silent = Vec::new();
-            for (id, answer) in join_all(answers).await {
-                match answer {
-                    Ok(stores) => {
-                        if let Some(expected_store) = stores.get(&own_id) {
-                            roster.check_own(*expected_store)?;
-                        }
-                    }
-                    // This member was removed from an encrypted cluster.
-                    Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
-                        return Err(roster.reject());
-                    }
-                    Err(fault) => silent.push(format!("member {id}: {}", fault.message)),
-                }
-            }
-
+            let silent = self.ask_other_founders(founders).await?;
             let is_majority = silent.len() * 2 < founders.len();
             if silent.is_empty() || (is_majority && started_at.elapsed() >= wait_for_all) {
                 return Ok(());
@@ -119,10 +104,41 @@ impl Introduction {
             if !has_warned && started_at.elapsed() >= WAIT_FOR_ALL {
                 has_warned = true;
                 let silent = silent.join("; ");
-                tracing::warn!(%silent, "this member has an empty store, and waits until a majority of `members` answers");
+                tracing::warn!(
+                    %silent,
+                    "this member has an empty store, and waits until a majority of `members` \
+                     answers"
+                );
             }
             sleep(RETRY).await;
         }
+    }
+
+    /// Exchanges rosters once. Returns a line for each founder that did not answer, and fails if
+    /// one of them rejects this member.
+    async fn ask_other_founders(&self, founders: &Members) -> Result<Vec<String>, Fault> {
+        let roster = &self.network.roster;
+        let own_id = roster.member;
+        let others = founders.iter().filter(|(id, _)| **id != own_id);
+        let answers =
+            others.map(|(id, address)| async move { (*id, self.exchange(*id, address).await) });
+
+        let mut silent = Vec::new();
+        for (id, answer) in join_all(answers).await {
+            match answer {
+                Ok(stores) => {
+                    if let Some(expected_store) = stores.get(&own_id) {
+                        roster.check_own(*expected_store)?;
+                    }
+                }
+                // This member was removed from an encrypted cluster.
+                Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
+                    return Err(roster.reject());
+                }
+                Err(fault) => silent.push(format!("member {id}: {}", fault.message)),
+            }
+        }
+        Ok(silent)
     }
 
     /// Sends the roster to each member until that one has all of it. Never returns.

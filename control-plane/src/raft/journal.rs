@@ -62,6 +62,15 @@ struct JournalHead {
 }
 
 impl JournalHead {
+    /// Where the next record goes in the file.
+    fn file_offset(&self, half_bytes: usize) -> usize {
+        if self.is_in_second_half {
+            half_bytes + self.end
+        } else {
+            self.end
+        }
+    }
+
     fn apply(&mut self, changes: Vec<DiskWrite>) {
         self.net_changes
             .extend(changes.into_iter().map(|change| match change {
@@ -101,32 +110,21 @@ impl Journal {
         let sled = Arc::new(SledDisk::open(path)?);
         let to_fault = |e: io::Error| corrupt(path, e);
         let file_path = path.join("journal");
+
         let stored_pass = sled.scan(PASS_KEY).map_err(to_fault)?.into_iter().next();
         let mut head = JournalHead::default();
-        let file = if let Some((_, id)) = stored_pass {
-            let id = id
+        let file = if let Some((_, bytes)) = stored_pass {
+            let bytes = bytes
                 .try_into()
                 .map_err(|_| corrupt(path, "the journal's pass is not a number"))?;
-            let file = File::options()
-                .read(true)
-                .write(true)
-                .open(&file_path)
-                .map_err(to_fault)?;
-            grow(&file, 2 * half_bytes).map_err(to_fault)?;
-            let mut bytes = vec![0; 2 * half_bytes];
-            file.read_exact_at(&mut bytes, 0).map_err(to_fault)?;
-            let (first, second) = bytes.split_at(half_bytes);
-            let pass = u64::from_be_bytes(id);
-            for changes in format::read_passes([first, second], pass).map_err(to_fault)? {
-                head.apply(changes);
-            }
-            // Start after the pass that may follow it, so that neither number is used again.
-            head.pass = pass.wrapping_add(1);
-            file
+            let pass = u64::from_be_bytes(bytes);
+            replay(&file_path, half_bytes, pass, &mut head).map_err(to_fault)?
         } else {
+            // The store is new, or from a version without a journal.
             head.pass = rand::random();
             create(&file_path, path, 2 * half_bytes).map_err(to_fault)?
         };
+
         let checkpointer = Checkpointer::start(sled.clone()).map_err(to_fault)?;
         let journal = Self {
             sled,
@@ -135,6 +133,8 @@ impl Journal {
             head: Mutex::new(head),
             checkpointer,
         };
+
+        // Move the replayed records to sled, which frees both halves and starts a new pass.
         let mut head = journal.head.lock().unwrap_or_else(PoisonError::into_inner);
         journal.checkpoint(&mut head).map_err(to_fault)?;
         drop(head);
@@ -168,16 +168,15 @@ impl Disk for Journal {
         if head.end + record.len() > self.half_bytes {
             self.checkpoint_in_background(head)?;
         }
+
         format::fill_header(&mut record, head.pass, head.number);
-        let start = if head.is_in_second_half {
-            self.half_bytes
-        } else {
-            0
-        };
-        self.file.write_all_at(&record, (start + head.end) as u64)?;
+        self.file
+            .write_all_at(&record, head.file_offset(self.half_bytes) as u64)?;
         head.number = head.number.wrapping_add(1);
         head.end = (head.end + record.len()).next_multiple_of(format::ALIGNMENT);
         head.apply(changes);
+
+        // The mutant is a bug that tests plant, to prove that they detect lost writes.
         if Mutant::NoFdatasync.is_planted() {
             Ok(())
         } else {
@@ -186,6 +185,7 @@ impl Disk for Journal {
     }
 
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
+        // Only sled can be searched, so it must first have everything.
         let mut head = self.head.lock().unwrap_or_else(PoisonError::into_inner);
         if head.net_changes.is_empty() {
             self.checkpointer.wait_until_idle()?;
@@ -196,6 +196,27 @@ impl Disk for Journal {
         records.retain(|(key, _)| key != PASS_KEY);
         Ok(records)
     }
+}
+
+/// Opens an existing journal, and applies the records of `pass` and of the next pass to `head`.
+fn replay(
+    file_path: &Path,
+    half_bytes: usize,
+    pass: u64,
+    head: &mut JournalHead,
+) -> io::Result<File> {
+    let file = File::options().read(true).write(true).open(file_path)?;
+    grow(&file, 2 * half_bytes)?;
+    let mut bytes = vec![0; 2 * half_bytes];
+    file.read_exact_at(&mut bytes, 0)?;
+
+    let (first, second) = bytes.split_at(half_bytes);
+    for changes in format::read_passes([first, second], pass)? {
+        head.apply(changes);
+    }
+    // The next pass may have records too. Continue after it, so that neither number is used again.
+    head.pass = pass.wrapping_add(1);
+    Ok(file)
 }
 
 /// Extends a journal of an older version, which has only one half.
@@ -239,13 +260,7 @@ mod tests {
 
     /// Where the next record goes.
     fn next_offset(journal: &Journal) -> usize {
-        let head = journal.head.lock().unwrap();
-        head.end
-            + if head.is_in_second_half {
-                journal.half_bytes
-            } else {
-                0
-            }
+        journal.head.lock().unwrap().file_offset(journal.half_bytes)
     }
 
     fn flip_byte(dir: &Path, at: usize) {
@@ -343,27 +358,33 @@ mod tests {
         drop(open_small(&dir));
         copy(&dir, &before);
         let journal = open_small(&dir);
-        let mut last = 0;
         // Opening starts a new pass, so sled's files are copied after it.
         std::fs::remove_dir_all(&before).unwrap();
         copy(&dir, &before);
-        let first = next_offset(&journal) / journal.half_bytes;
+
+        // Fill one half, and write a few records into the other.
+        let first_half = next_offset(&journal) / journal.half_bytes;
+        let mut last_offset_in_first_half = 0;
         let mut count = 0;
-        while next_offset(&journal) / journal.half_bytes == first || count % 10 != 0 {
+        while next_offset(&journal) / journal.half_bytes == first_half || count % 10 != 0 {
             let at = next_offset(&journal);
             journal.write(vec![put(count)]).unwrap();
-            if next_offset(&journal) / journal.half_bytes == first {
-                last = at;
+            if next_offset(&journal) / journal.half_bytes == first_half {
+                last_offset_in_first_half = at;
             }
             count += 1;
         }
         drop(journal);
+
         std::fs::copy(dir.join("journal"), before.join("journal")).unwrap();
         let damaged = temp.path().join("damaged");
         copy(&before, &damaged);
+        // The first start replays both passes. The second finds them in sled.
         assert_eq!(keys(&open_small(&before)), (0..count).collect::<Vec<_>>());
         assert_eq!(keys(&open_small(&before)), (0..count).collect::<Vec<_>>());
-        flip_byte(&damaged, last + HEADER_BYTES + 9);
+
+        // This looks like an incomplete last record, but the next pass proves that it was complete.
+        flip_byte(&damaged, last_offset_in_first_half + HEADER_BYTES + 9);
         assert_eq!(
             Journal::with_half(&damaged, 16 << 10).err().unwrap().code,
             Code::STORE_CORRUPT

@@ -162,12 +162,14 @@ fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
             _ => return Err(io::Error::other("it has a record of an unknown kind")),
         }
     }
+
+    // The entries must follow the purged ones without a gap.
     let mut next = memory.purged.as_ref().map(|id| id.index + 1);
     for (key, value) in disk.scan(ENTRY_PREFIX)? {
         let entry: Entry = decode(&value)?;
         check_level(&entry).map_err(io::Error::other)?;
         let index = entry.index();
-        if key != self::entry_key(index) || next.is_some_and(|n| n != index) {
+        if key != entry_key(index) || next.is_some_and(|expected| expected != index) {
             return Err(io::Error::other(format!(
                 "entries are missing in the log before entry {index}"
             )));
@@ -225,7 +227,12 @@ impl WriteGroup {
 
     fn write(&mut self, disk: &dyn Disk) {
         if let Err(error) = disk.write(std::mem::take(&mut self.changes)) {
-            tracing::error!(%error, "{}: cannot write the log; this member ends because the content of its disk is unknown", Code::STORE_WRITE_FAILED);
+            tracing::error!(
+                %error,
+                "{}: cannot write the log; this member ends because the content of its disk is \
+                 unknown",
+                Code::STORE_WRITE_FAILED
+            );
             std::process::exit(EXIT_WRITE_FAILED);
         }
         for waiter in self.waiting.drain(..) {
@@ -356,6 +363,7 @@ mod tests {
     use super::*;
     use crate::raft::disk::Record;
 
+    /// Records the number of changes in each write.
     #[derive(Default)]
     struct CountingDisk(Mutex<Vec<usize>>);
 
@@ -380,6 +388,7 @@ mod tests {
                 .unwrap();
         }
         log.save_vote(&vote).await.unwrap();
+        // One write has the three commit indexes and the vote.
         assert_eq!(*disk.0.lock().unwrap(), [4]);
     }
 }

@@ -32,8 +32,14 @@ const BODY_PREFIX: &[u8] = b"snap/";
 const REMOVED_KEY: &[u8] = b"removed";
 
 fn removed_fault() -> Fault {
-    Fault::new(Code::MEMBER_REMOVED, "this member was removed from its cluster and does not start again")
-        .hint("to add a member again, give it a new id, an empty data_dir and `join` in its configuration")
+    Fault::new(
+        Code::MEMBER_REMOVED,
+        "this member was removed from its cluster and does not start again",
+    )
+    .hint(
+        "to add a member again, give it a new id, an empty data_dir and `join` in its \
+         configuration",
+    )
 }
 
 #[derive(Debug, Default)]
@@ -138,7 +144,7 @@ pub struct AgentUpdates {
 }
 
 impl AgentUpdates {
-    fn new(turn: u64, state: &ClusterState, membership: &StoredMembership) -> Self {
+    fn new(index: u64, state: &ClusterState, membership: &StoredMembership) -> Self {
         let nodes = membership
             .membership()
             .nodes()
@@ -152,20 +158,20 @@ impl AgentUpdates {
             }
         });
         Self {
-            index: turn,
+            index,
             members: urls.collect(),
             trusted: state.access.trusted_authorities().into(),
         }
     }
 
     /// Replaces only the values that changed, because thousands of sessions share each allocation.
-    fn update(&mut self, now: Self) {
-        self.index = now.index;
-        if self.members != now.members {
-            self.members = now.members;
+    fn update(&mut self, latest: Self) {
+        self.index = latest.index;
+        if self.members != latest.members {
+            self.members = latest.members;
         }
-        if self.trusted != now.trusted {
-            self.trusted = now.trusted;
+        if self.trusted != latest.trusted {
+            self.trusted = latest.trusted;
         }
     }
 }
@@ -290,7 +296,11 @@ impl StateMachine {
             .disk
             .write(vec![DiskWrite::Put(REMOVED_KEY.to_vec(), vec![1])])
         {
-            tracing::warn!(%error, "cannot record that this member was removed; it will find out again after the next start");
+            tracing::warn!(
+                %error,
+                "cannot record that this member was removed; it will find out again after the \
+                 next start"
+            );
         }
         removed_fault()
     }
@@ -317,7 +327,9 @@ impl StateMachine {
         {
             return Ok(());
         }
-        let slot = before.as_ref().map_or(0, |h| 1 - h.slot);
+
+        // The slots are 0 and 1. Take the one that is not in use.
+        let slot = before.as_ref().map_or(0, |head| 1 - head.slot);
         let head = SnapshotHead {
             slot,
             bytes: body.len() as u64,
@@ -388,11 +400,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             self.applied.send_replace(index);
             if applied.concerns_agents {
-                let now = self.with_machine(|machine| {
+                let latest = self.with_machine(|machine| {
                     AgentUpdates::new(index, &machine.state, &machine.membership)
                 });
                 self.agent_updates
-                    .send_modify(|agent_updates| agent_updates.update(now));
+                    .send_modify(|agent_updates| agent_updates.update(latest));
             }
         }
         Ok(())
@@ -418,9 +430,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         });
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.applied.send_replace(index);
-        let now = self
+        let latest = self
             .with_machine(|machine| AgentUpdates::new(index, &machine.state, &machine.membership));
-        self.agent_updates.send_replace(now);
+        self.agent_updates.send_replace(latest);
         Ok(())
     }
 

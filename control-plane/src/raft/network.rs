@@ -99,6 +99,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// The connection to one other member.
 pub(super) struct Peer {
     member: u64,
+    /// An error if the member's address may not be dialled. Every call then fails with it.
     client: Result<RaftServiceClient<Channel>, Fault>,
     machine: StateMachine,
     roster: Arc<Roster>,
@@ -173,11 +174,11 @@ impl Peer {
         request: &Q,
         ttl: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        let network = |e: std::io::Error| RPCError::Network(NetworkError::new(&e));
+        let network_error = |e: std::io::Error| RPCError::Network(NetworkError::new(&e));
         let mut client = self.client()?;
-        let envelope = self.envelope(kind, encode(request).map_err(network)?);
+        let envelope = self.envelope(kind, encode(request).map_err(network_error)?);
         match tokio::time::timeout(ttl, client.call(envelope)).await {
-            Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(network),
+            Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(network_error),
             Ok(Err(status)) => Err(unreachable(status)),
             Err(_) => Err(unreachable(format!(
                 "no answer to {kind} within {} ms",
@@ -271,13 +272,15 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let network = |e: std::io::Error| StreamingError::from(NetworkError::new(&e));
-        let lost = |e: String| StreamingError::from(Unreachable::new(&AnyError::error(e)));
+        let network_error = |e: std::io::Error| StreamingError::from(NetworkError::new(&e));
+        let unreachable_error =
+            |e: String| StreamingError::from(Unreachable::new(&AnyError::error(e)));
         let mut client = self
             .client
             .clone()
-            .map_err(|fault| lost(fault.to_string()))?;
-        let head = encode(&wire::SnapshotHead(vote, snapshot.meta)).map_err(network)?;
+            .map_err(|fault| unreachable_error(fault.to_string()))?;
+
+        let head = encode(&wire::SnapshotHead(vote, snapshot.meta)).map_err(network_error)?;
         let mut pieces = vec![self.envelope(MessageKind::Head, head)];
         pieces.extend(
             snapshot
@@ -285,6 +288,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 .chunks(SNAPSHOT_PIECE_BYTES)
                 .map(|c| self.envelope(MessageKind::Piece, c.to_vec())),
         );
+
         let sent = tokio::time::timeout(
             option.hard_ttl(),
             client.snapshot(tokio_stream::iter(pieces)),
@@ -295,10 +299,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             sent = sent => sent,
         };
         let answer = sent
-            .map_err(|_| lost("the peer did not confirm the snapshot in time".into()))?
-            .map_err(|status| lost(status.to_string()))?;
+            .map_err(|_| unreachable_error("the peer did not confirm the snapshot in time".into()))?
+            .map_err(|status| unreachable_error(status.to_string()))?;
         let response: wire::SnapshotResponse =
-            decode(&answer.into_inner().payload).map_err(network)?;
+            decode(&answer.into_inner().payload).map_err(network_error)?;
         Ok(SnapshotResponse::new(response.vote))
     }
 }

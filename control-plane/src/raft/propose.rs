@@ -147,12 +147,8 @@ async fn write(
     batch: Commands,
 ) -> Result<Vec<Outcome>, ProposeError> {
     let batch = CommandBatch::new(batch).map_err(|e| ProposeError::Unknown(e.to_string()))?;
-    Ok(raft
-        .client_write(batch)
-        .await
-        .map_err(classify_error)?
-        .data
-        .0)
+    let response = raft.client_write(batch).await.map_err(classify_error)?;
+    Ok(response.data.0)
 }
 
 fn classify_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ProposeError {

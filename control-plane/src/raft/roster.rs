@@ -1,12 +1,12 @@
 //! Detects a member that returns under its old id with another store. It has forgotten its votes
-//! and entries, so Raft is not safe with it (I18).
+//! and entries, so Raft is not safe with it (I18: a member id is never reused).
 //!
 //! Each store has a random id. The *roster* has the first store id that this member learned for
 //! each member, and every message names the stores that its sender expects at both ends.
 //! [`super::introduction`] spreads the roster.
 //!
-//! The roster is not replicated state: a founder must be in it before there is a log, and older
-//! builds ignore it.
+//! The roster is not replicated state: the members that start a cluster must be in it before there
+//! is a log, and older builds ignore it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -160,8 +160,8 @@ impl Roster {
     /// # Errors
     /// `MEMBER_ID_REUSED`.
     pub(super) fn check_own(&self, expected: u64) -> Result<(), Fault> {
-        // A store that has an id counts as unnamed if others first met it while an older build ran
-        // on it.
+        // The others record `UNNAMED` for a member that runs an older build, even if its store has
+        // an id. That is no mismatch, unless this store is new.
         let is_known_as_unnamed = expected == UNNAMED && !self.is_new;
         if expected == self.record().own || is_known_as_unnamed {
             return Ok(());
@@ -184,8 +184,8 @@ impl Roster {
 
     /// Ends this member's part in the cluster. Returns the fault with which it must end.
     pub(super) fn reject(&self) -> Fault {
-        // A store with a log is not marked: the objection may come from a forgotten member of a
-        // former cluster.
+        // Only a new store is rejected for good. One with a log may start again, because the
+        // objection may come from a forgotten member of a former cluster.
         if let Err(fault) = self.update(|record| record.rejected = self.is_new) {
             tracing::warn!(%fault, "cannot record that this member was rejected");
         }
@@ -200,9 +200,9 @@ impl Roster {
 
     /// Lets Raft's messages in, unless this member was rejected.
     pub(super) fn activate(&self) {
-        self.participation.send_modify(|now| {
-            if matches!(now, Participation::Pending) {
-                *now = Participation::Active;
+        self.participation.send_modify(|participation| {
+            if matches!(participation, Participation::Pending) {
+                *participation = Participation::Active;
             }
         });
     }
@@ -215,7 +215,7 @@ impl Roster {
         drop(
             self.participation
                 .subscribe()
-                .wait_for(|now| !matches!(now, Participation::Pending))
+                .wait_for(|participation| !matches!(participation, Participation::Pending))
                 .await,
         );
         match &*self.participation.borrow() {
@@ -255,10 +255,12 @@ fn save(disk: &dyn Disk, record: &RosterRecord) -> Result<(), Fault> {
 
 fn reused_id_fault(member: u64) -> Fault {
     let message = format!(
-        "member {member} has already run with another data directory; without its votes and its log, it cannot take part again"
+        "member {member} has already run with another data directory; without its votes and its \
+         log, it cannot take part again"
     );
     Fault::new(Code::MEMBER_ID_REUSED, message).hint(format!(
-        "put the former data directory back, or replace the member: kctl cluster remove {member}, then start it with a new id, \
-         an empty data_dir and `join` in its configuration (Helm: an entry in `joined`)"
+        "put the former data directory back, or replace the member: kctl cluster remove \
+         {member}, then start it with a new id, an empty data_dir and `join` in its \
+         configuration (Helm: an entry in `joined`)"
     ))
 }

@@ -1,5 +1,5 @@
-//! Creates the store of a member that starts with a given state, as if it had received it in a
-//! snapshot.
+//! Creates the Raft store of a member that is restored from a backup. The member starts with the
+//! given state, as if it had received it in a snapshot.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,6 +35,7 @@ pub fn seed(
     index: u64,
     state: &ClusterState,
 ) -> Result<(), Fault> {
+    // A log id names a leader. The lowest id stands in, so that all members write the same one.
     let first_member = *members
         .keys()
         .next()
@@ -62,6 +63,8 @@ pub fn seed(
     StateMachine::open(&state_dir, state_disk)?
         .save_snapshot(&meta, &body)
         .map_err(seeding_fault)?;
+
+    // The log is empty, and counts as purged up to the snapshot.
     let records =
         log::initial_records(log_id, Vote::new(TERM, first_member)).map_err(seeding_fault)?;
     SledDisk::open(&log_dir)?

@@ -95,6 +95,7 @@ impl RaftRpc {
     fn check_epoch(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         let sender_epoch = envelope.epoch;
         let own_epoch = self.epoch.get();
+        // Epoch 0: that member belongs to no cluster yet.
         if sender_epoch == 0 || own_epoch == 0 || sender_epoch == own_epoch {
             return Ok(());
         }
@@ -148,6 +149,7 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
 impl RaftService for RaftRpc {
     async fn call(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         let request = request.into_inner();
+        // Rosters skip `admit`, because a new member is let in only after it has exchanged them.
         if request.kind == MessageKind::Roster {
             return self.exchange_rosters(&request);
         }
@@ -213,6 +215,7 @@ impl RaftService for RaftRpc {
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))?;
         self.admit(&head).await?;
         let wire::SnapshotHead(vote, meta) = decode_payload(&head)?;
+
         let mut body = Vec::new();
         while let Some(piece) = stream.message().await? {
             if body.len() + piece.payload.len() > MAX_SNAPSHOT {
@@ -220,6 +223,7 @@ impl RaftService for RaftRpc {
             }
             body.extend_from_slice(&piece.payload);
         }
+
         ClusterState::check_level(&body)?;
         let installed = self
             .raft

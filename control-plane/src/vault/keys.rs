@@ -1,5 +1,5 @@
-//! Pure decisions about the sealing key: which one is in use, which members lack it, and when to
-//! rotate it.
+//! Pure decisions about the sealing key, which encrypts the cluster's secrets: which one is in use,
+//! which members lack it, and when to rotate it.
 //!
 //! Each member reports the ids of the keys in its `sealing_key_file`. The cluster rotates to a key
 //! once that key comes first in the file of every member.
@@ -28,12 +28,8 @@ pub fn current_key_id(state: &ClusterState) -> Option<String> {
 /// The id of the key that every member needs in its file; `None` if the replicated state has the
 /// key.
 pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
-    current_key_id(state).filter(|id| {
-        state
-            .sealing_key
-            .as_ref()
-            .is_none_or(|minted| id_of(minted) != *id)
-    })
+    let key_id_in_state = state.sealing_key.as_ref().map(id_of);
+    current_key_id(state).filter(|id| key_id_in_state.as_ref() != Some(id))
 }
 
 /// Checks that `member`, whose file has the keys `key_ids`, has the `needed` one.
@@ -69,11 +65,13 @@ fn members_not_ready_for(
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
 pub fn is_rotation_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
+    let is_current = state
+        .sealing
+        .as_ref()
+        .is_some_and(|sealing| sealing.key == id);
+    // Members of a lower level do not report their keys.
     state.feature_level >= Level::THREE
-        && state
-            .sealing
-            .as_ref()
-            .is_none_or(|sealing| sealing.key != id)
+        && !is_current
         && members_not_ready_for(state, members, id).is_empty()
 }
 

@@ -133,6 +133,8 @@ async fn every_reader_gets_every_change() {
     for _ in 0..8 {
         readers.push(EventReader::open(&server).await);
     }
+
+    // Each reader must reach the empty view, or its read times out.
     server.views.send_replace(Arc::default());
     for reader in &mut readers {
         while reader.next_status().await != StatusView::default() {}
@@ -145,6 +147,7 @@ async fn a_stream_ends_when_the_member_shuts_down() {
     let mut reader = EventReader::open(&server).await;
     reader.next_status().await;
     server.shutdown.cancel();
+    // A stream that stayed open would never let this loop end.
     while reader.next().await.is_some() {}
 }
 
@@ -163,6 +166,7 @@ async fn a_page_streams_its_own_part_with_its_filters() {
     assert!(first.data.contains("kong-c3"));
     assert!(!first.data.contains("kong-b2"));
 
+    // A node that becomes lost passes the filter, and appears in a later fragment.
     let mut changed = view();
     changed.nodes[1] = node("kong-b2", "Lost", "unreachable");
     server.views.send_replace(Arc::new(changed));

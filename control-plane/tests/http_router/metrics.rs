@@ -1,4 +1,4 @@
-//! `/metrics` follows Prometheus' text format.
+//! `/metrics` follows Prometheus' text format, and has the numbers of the fixture's [`view`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,7 @@ fn parse_strictly(text: &str) -> BTreeMap<String, f64> {
             family = rest.split(' ').next().unwrap();
             assert!(families_with_help.insert(family), "{family} is there twice");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
+            // kctl's names imply their types.
             let kind = match family {
                 _ if family.ends_with("_total") => "counter",
                 _ if family.ends_with("_duration_seconds") => "histogram",
@@ -26,6 +27,7 @@ fn parse_strictly(text: &str) -> BTreeMap<String, f64> {
             assert_eq!(rest, format!("{family} {kind}"));
             families_with_type.insert(family);
         } else {
+            // A sample, which must belong to the family that was declared last.
             let (sample, value) = line.rsplit_once(' ').unwrap();
             let name = sample.split('{').next().unwrap();
             assert!(
@@ -92,17 +94,20 @@ async fn metrics_match_the_view() {
     );
     let samples = parse_strictly(&response.text().await.unwrap());
     for (sample, value) in [
+        // From the fake member.
         ("kctl_raft_term", 7.0),
         ("kctl_raft_leader", 1.0),
         ("kctl_raft_applied_index", 41.0),
         ("kctl_build_info{version=\"0.1.0\"}", 1.0),
+        // From the view: three nodes, and an install that waits for the lost one.
         ("kctl_members{state=\"unreachable\"}", 1.0),
         ("kctl_nodes{state=\"Live\"}", 1.0),
         ("kctl_nodes{state=\"Lost\"}", 1.0),
         ("kctl_nodes{state=\"Unknown\"}", 0.0),
         ("kctl_node_condition{node=\"kong-c3\",code=\"DRIFT\"}", 1.0),
         (
-            "kctl_node_plugin_stage{node=\"kong-a1\",plugin=\"rate-guard\",version=\"1.2.0\",stage=\"Enabled\"}",
+            "kctl_node_plugin_stage{node=\"kong-a1\",plugin=\"rate-guard\",\
+             version=\"1.2.0\",stage=\"Enabled\"}",
             1.0,
         ),
         (
@@ -116,14 +121,17 @@ async fn metrics_match_the_view() {
         ("kctl_operations{phase=\"Progressing\"}", 1.0),
         ("kctl_operations{phase=\"Paused\"}", 0.0),
         (
-            "kctl_operation_waiting{operation=\"op-1\",node=\"kong-c3\",reason=\"AGENT_UNREACHABLE\"}",
+            "kctl_operation_waiting{operation=\"op-1\",node=\"kong-c3\",\
+             reason=\"AGENT_UNREACHABLE\"}",
             1.0,
         ),
         (
-            "kctl_node_plugin_errors_total{node=\"kong-a1\",plugin=\"rate-guard\",version=\"1.2.0\"}",
+            "kctl_node_plugin_errors_total{node=\"kong-a1\",plugin=\"rate-guard\",\
+             version=\"1.2.0\"}",
             0.0,
         ),
         ("kctl_problems{severity=\"error\",code=\"NODE_LOST\"}", 1.0),
+        // Counters and histograms exist before their first event.
         (
             "kctl_operations_ended_total{kind=\"upgrade\",outcome=\"Failed\"}",
             0.0,

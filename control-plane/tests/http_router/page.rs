@@ -1,4 +1,7 @@
 //! The dashboard's pages, as a browser without JavaScript gets them.
+//!
+//! Most tests start from the fixture's [`view`]: kong-a1 is live, kong-b2 suspect and kong-c3 lost.
+//! Operation op-1 installs rate-guard 1.2.0, and its second wave (`steps[2]`) waits for kong-c3.
 
 use kctl_shared::attention;
 use kctl_shared::proto::v1::{
@@ -69,6 +72,7 @@ async fn the_progress_bar_puts_pending_nodes_last() {
 
 #[tokio::test]
 async fn the_overview_shows_recently_ended_operations() {
+    // The fixture's fake member has one failed install, whatever the view says.
     let page = Server::start(StatusView::default()).await.text("/").await;
     assert!(page.contains("install broken 0.0.1"));
     assert!(page.contains("MISSING_DEPENDENCY"));
@@ -311,6 +315,7 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
         assert!(bytes <= 150_000, "{path} has {bytes} bytes");
     }
 
+    // The three failing nodes come before the thousands with a lesser problem.
     let page = server.text("/").await;
     let first_problems: String = page.split("<li class=").skip(1).take(2).collect();
     assert!(
@@ -353,6 +358,7 @@ async fn nodes_are_filtered_and_paged_in_natural_order() {
         [""; 0]
     );
 
+    // 1,111 names begin with kong-2, and kong-2000 among them is held.
     let first = server.text("/nodes?state=Live&name=kong-2").await;
     assert_eq!(listed_nodes(&first)[..3], ["kong-2", "kong-20", "kong-21"]);
     assert!(first.contains("1–50 of 1110"), "{first}");
@@ -360,6 +366,8 @@ async fn nodes_are_filtered_and_paged_in_natural_order() {
         first.contains("/nodes?state=Live&#38;name=kong-2&#38;page=2"),
         "{first}"
     );
+
+    // A page beyond the end shows the last one.
     let last = server.text("/nodes?state=Live&name=kong-2&page=99").await;
     assert_eq!(listed_nodes(&last).len(), 10);
     assert_eq!(listed_nodes(&last).last(), Some(&"kong-2999"));

@@ -1,4 +1,4 @@
-//! The OpenAPI document, and the requests that the transcoder rejects before it calls a method.
+//! The OpenAPI document, and the REST requests that a member rejects before it calls a gRPC method.
 
 use kctl_control_plane::access::table::TABLE;
 use serde_json::{Value, json};
@@ -17,6 +17,7 @@ async fn the_openapi_document_lists_exactly_the_methods_and_get_routes() {
     for method in methods.clone() {
         let operation = &document["paths"][format!("/api/v1/{method}")]["post"];
         assert_eq!(operation["operationId"], method.replace('/', "_"));
+        // A description is the method's comment, a blank line, and the role that it needs.
         assert!(
             operation["description"].as_str().unwrap().contains("\n\n"),
             "{method} has no comment"

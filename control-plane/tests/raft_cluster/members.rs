@@ -1,4 +1,7 @@
-//! Changes of membership and leadership.
+//! Changes of membership and leadership, on the in-process Raft cluster of the parent module.
+//!
+//! `cluster.write(n)` registers a node with the number `n`, so counting a member's nodes shows
+//! which writes it has. A *founder* is one of the members that a new cluster is configured with.
 
 use kctl_control_plane::raft::seed;
 use kctl_control_plane::state::members::MemberState;
@@ -14,6 +17,7 @@ impl Cluster {
         let raft = format!("http://{}", listener.local_addr().unwrap());
         let address = MemberAddress {
             raft,
+            // Never dialled; it only has to be unique.
             grpc: format!("http://127.0.0.1:{id}"),
             ..MemberAddress::default()
         };
@@ -23,6 +27,7 @@ impl Cluster {
         address
     }
 
+    /// Proposes until a leader commits the command. A rejection is returned as its code.
     async fn commit(&self, command: Command) -> Result<(), String> {
         until("a decision", || async {
             let leader = self.leader().await;
@@ -121,6 +126,7 @@ impl Cluster {
         .await;
     }
 
+    /// Dismisses a member and removes it from Raft's configuration. A leader hands over first.
     async fn take_out(&self, id: u64) {
         self.dismiss(id).await.unwrap();
         until("the member to be out", || async {
@@ -143,11 +149,13 @@ fn member_state(consensus: &Consensus, id: u64) -> Option<MemberState> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
-    let mut cluster = Cluster::start(3, 50).await;
+    let mut cluster = Cluster::start(3, FREQUENT_SNAPSHOTS).await;
     // More entries than the log keeps behind a snapshot, so the first ones are purged.
     for n in 0..1_500_u64 {
         cluster.write(n % 7).await;
     }
+
+    // Member 4 joins, and can get the seven nodes only from a snapshot.
     let address = cluster.start_waiting(4).await;
     cluster.join(4, address).await;
     let new_member = cluster.running[&4].consensus.clone();
@@ -155,6 +163,8 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
         (count_nodes(&new_member) == 7).then_some(())
     })
     .await;
+
+    // The leader leaves, and the other three go on.
     let old_leader = cluster.leader().await;
     cluster.take_out(old_leader).await;
     assert_ne!(cluster.leader().await, old_leader, "leadership moved first");
@@ -188,26 +198,33 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
-    let mut cluster = Cluster::start(1, 1_000).await;
+    let mut cluster = Cluster::start(1, NO_SNAPSHOTS).await;
     let address = cluster.start_waiting(2).await;
+
+    // Member 1 is the only voter, and there is no member 9.
     assert_eq!(
         cluster.admit(1, address.clone()).await.unwrap_err(),
         "MEMBER_ID_REUSED"
     );
     assert_eq!(cluster.dismiss(1).await.unwrap_err(), "LAST_MEMBER");
     assert_eq!(cluster.dismiss(9).await.unwrap_err(), "MEMBER_NOT_FOUND");
+
+    // Admitting member 2 again is harmless, but no other member may take its address.
     cluster.join(2, address.clone()).await;
     cluster.admit(2, address.clone()).await.unwrap();
     assert_eq!(
         cluster.admit(3, address.clone()).await.unwrap_err(),
         "MEMBER_ADDRESS_IN_USE"
     );
+
+    // After its removal, its id is used up. Dismissing it again is harmless.
     cluster.take_out(2).await;
     assert_eq!(
         cluster.admit(2, address.clone()).await.unwrap_err(),
         "MEMBER_ID_REUSED"
     );
     cluster.dismiss(2).await.unwrap();
+
     // A member that was dismissed before it joined does not block its address.
     let elsewhere = MemberAddress {
         raft: "http://127.0.0.1:1".into(),
@@ -217,6 +234,7 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
     cluster.admit(7, elsewhere.clone()).await.unwrap();
     cluster.dismiss(7).await.unwrap();
     cluster.admit(8, elsewhere).await.unwrap();
+
     // The removed id is still known after a restart.
     cluster.stop(1).await;
     cluster.restart(1).await;
@@ -224,6 +242,8 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
         cluster.admit(2, address).await.unwrap_err(),
         "MEMBER_ID_REUSED"
     );
+
+    // A member that has learned of its removal does not start again.
     let removed = cluster.running[&2].consensus.clone();
     assert_eq!(removed.mark_removed().code, Code::MEMBER_REMOVED);
     cluster.stop(2).await;
@@ -234,7 +254,8 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
-    let (mut cluster, _) = Cluster::prepare(3, 1_000).await;
+    // Founders 1 and 2 start the cluster without founder 3.
+    let (mut cluster, _) = Cluster::prepare(3, NO_SNAPSHOTS).await;
     cluster.restart(1).await;
     cluster.restart(2).await;
     cluster.write(0).await;
@@ -280,7 +301,7 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_of_a_cluster_that_grew_cannot_return_with_an_empty_store() {
-    let mut cluster = Cluster::start(1, 1_000).await;
+    let mut cluster = Cluster::start(1, NO_SNAPSHOTS).await;
     let founders = cluster.members.clone();
     for id in 2..=5 {
         let address = cluster.start_waiting(id).await;
@@ -302,8 +323,10 @@ async fn members_of_a_cluster_that_grew_cannot_return_with_an_empty_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_can_be_transferred() {
-    let cluster = Cluster::start(3, 1_000).await;
+    let cluster = Cluster::start(3, NO_SNAPSHOTS).await;
     cluster.write(0).await;
+
+    // Pass the leadership around the ring, and write under each new leader.
     for _ in 0..3 {
         let leader = cluster.leader().await;
         let to = leader % 3 + 1;
@@ -326,10 +349,13 @@ async fn leadership_can_be_transferred() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs() {
-    let mut cluster = Cluster::start(3, 1_000).await;
+    let mut cluster = Cluster::start(3, NO_SNAPSHOTS).await;
     for n in 0..5 {
         cluster.write(n).await;
     }
+
+    // The leader's state serves as the backup. The restored log starts far after its index.
+    let restored_epoch = 9;
     let captured = cluster.running[&cluster.leader().await].consensus.capture();
     let mut state = captured.state.clone();
     let at = kctl_control_plane::state::LogStamp {
@@ -337,11 +363,12 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
         offset: 0,
         proposed_at: state.clock,
     };
+
     // Restore the stopped member as a cluster of its own, at its old address, while the others
     // still send to it.
     cluster.wipe(1).await;
     let only = BTreeMap::from([(1, cluster.members[&1].clone())]);
-    restore_from_backup(&mut state, at, 9, &only, captured.index);
+    restore_from_backup(&mut state, at, restored_epoch, &only, captured.index);
     seed(&cluster.path(1), 1, &only, at.index, &state).unwrap();
     cluster.restart(1).await;
     let restored_member = cluster.running[&1].consensus.clone();
@@ -356,7 +383,7 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     let outcome = restored_member.propose(vec![register(77)]).await.unwrap();
     assert!(outcome[0].is_ok());
     assert!(restored_member.applied_index() > at.index);
-    assert_eq!(restored_member.epoch(), 9);
+    assert_eq!(restored_member.epoch(), restored_epoch);
 
     // The others still have a majority, and neither cluster accepts anything from the other.
     for id in [2, 3] {
@@ -374,6 +401,7 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     if let Some(other) = other {
         other.propose(vec![register(88)]).await.unwrap();
     }
+    // Node 77 was written to the restored cluster, and node 88 to the original one.
     assert!(restored_member.with_state(|state| state.nodes.contains_key(&node(77))));
     assert!(!restored_member.with_state(|state| state.nodes.contains_key(&node(88))));
     for other in &others {

@@ -21,7 +21,7 @@ const MAX_IN_MEMORY: u64 = 1 << 20;
 /// Bytes that one transfer reads from a file at once.
 const PIECE_BYTES: u64 = 64 << 10;
 
-/// Cheap to clone.
+/// The immutable bytes of an artifact. Cheap to clone.
 #[derive(Clone, Debug)]
 pub enum Blob {
     Memory(Bytes),
@@ -135,6 +135,8 @@ impl Spool {
         self.size
     }
 
+    /// Appends a piece.
+    ///
     /// # Errors
     /// `ARCHIVE_TOO_LARGE`, `DISK_FULL`, `IO`.
     pub async fn push(&mut self, piece: &[u8]) -> Result<(), Fault> {
@@ -164,6 +166,7 @@ impl Spool {
         })
     }
 
+    /// Moves the buffer to the file, which the first call creates. Returns that file.
     async fn flush(&mut self) -> Result<Arc<File>, Fault> {
         let dir = self.dir.clone();
         let file = self.file.clone();
@@ -174,9 +177,12 @@ impl Spool {
                 Some(file) => file,
                 None => Arc::new(tempfile::tempfile_in(dir)?),
             };
-            file.write_all_at(&bytes, offset).map(|()| file)
+            file.write_all_at(&bytes, offset)?;
+            Ok(file)
         });
-        Ok(self.file.insert(written.await?).clone())
+        let file = written.await?;
+        self.file = Some(file.clone());
+        Ok(file)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::tls;
 /// `EX_USAGE` of sysexits.h.
 const EXIT_USAGE: u8 = 64;
 
-/// One daemon.
+/// What differs between the startup of a member and that of an agent.
 #[derive(Clone, Copy, Debug)]
 pub struct Daemon {
     /// Name of its executable.
@@ -53,6 +53,7 @@ impl Daemon {
                 return ExitCode::from(if e.use_stderr() { EXIT_USAGE } else { 0 });
             }
         };
+
         self.log_to_stderr(args.get_flag("log-json"));
         if let Some(token) = args.get_one::<String>("join-token") {
             tls::set_join_token(token);
@@ -61,6 +62,7 @@ impl Daemon {
             .get_one::<PathBuf>("config")
             .cloned()
             .unwrap_or_default();
+
         match self.run(|shutdown| serve(&args, config, shutdown)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(fault) => {
@@ -75,27 +77,29 @@ impl Daemon {
         let config = Arg::new("config")
             .long("config")
             .env(self.config_env)
-            .required(true);
-        let json = Arg::new("log-json")
-            .long("log-json")
-            .action(ArgAction::SetTrue);
-        let token = Arg::new("join-token")
+            .required(true)
+            .value_parser(value_parser!(PathBuf))
+            .help("Its configuration, a TOML file");
+        let join_token = Arg::new("join-token")
             .long("join-token")
-            .value_name("TOKEN");
-        let token = token.help("Lets this machine join an encrypted cluster; needed only once");
+            .value_name("TOKEN")
+            .env(tls::JOIN_TOKEN_VAR)
+            .hide_env_values(true)
+            .help("Lets this machine join an encrypted cluster; needed only once");
+        let log_json = Arg::new("log-json")
+            .long("log-json")
+            .action(ArgAction::SetTrue)
+            .help("Log lines as JSON");
+
         Command::new(self.name)
             .about(self.about)
             .version(env!("CARGO_PKG_VERSION"))
-            .arg(
-                config
-                    .value_parser(value_parser!(PathBuf))
-                    .help("Its configuration, a TOML file"),
-            )
-            .arg(token.env(tls::JOIN_TOKEN_VAR).hide_env_values(true))
-            .arg(json.help("Log lines as JSON"))
+            .arg(config)
+            .arg(join_token)
+            .arg(log_json)
     }
 
-    /// For a daemon that runs inside another command.
+    /// Sends the log to `file`, for a daemon that runs inside another command.
     pub fn log_to_file(self, file: File) {
         tracing_subscriber::fmt()
             .with_env_filter(self.filter())
@@ -116,6 +120,7 @@ impl Daemon {
         EnvFilter::try_from_env("KCTL_LOG").unwrap_or_else(|_| EnvFilter::new(self.log))
     }
 
+    /// Runs `serve` on a new runtime, with a token that SIGTERM or SIGINT cancels.
     fn run<F>(self, serve: impl FnOnce(CancellationToken) -> F) -> Result<(), Fault>
     where
         F: Future<Output = Result<(), Fault>>,
@@ -133,6 +138,7 @@ impl Daemon {
             .enable_all()
             .build()
             .map_err(|e| internal("cannot start the runtime", e))?;
+
         runtime.block_on(async {
             let shutdown = CancellationToken::new();
             let listen =

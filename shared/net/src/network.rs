@@ -163,10 +163,9 @@ impl Dialer {
     /// As [`endpoint::check_dial`]; `CERTIFICATE_INVALID` for an encrypted address if this process
     /// has no keys.
     pub fn check(&self, url: &str) -> Result<(), Fault> {
-        endpoint::check_dial(
-            url,
-            self.insecure || self.keys.as_ref().is_some_and(Keys::always_encrypts),
-        )?;
+        let always_encrypts = self.keys.as_ref().is_some_and(Keys::always_encrypts);
+        endpoint::check_dial(url, self.insecure || always_encrypts)?;
+
         if endpoint::is_encrypted(url) && self.keys.is_none() {
             let message =
                 format!("{url} needs TLS, but this process was started without certificates");
@@ -191,7 +190,10 @@ impl Dialer {
 
     /// Whether the machine at `url` refuses connections: no process listens on that port.
     pub async fn is_refused(&self, url: &str, timeouts: Timeouts) -> bool {
-        let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else {
+        if self.check(url).is_err() {
+            return false;
+        }
+        let Ok(uri) = url.parse::<Uri>() else {
             return false;
         };
         let connected = timeout(timeouts.connect, self.network.connect(uri)).await;
@@ -262,6 +264,7 @@ impl Dialer {
     }
 }
 
+/// The error and its sources, from the outermost to the innermost.
 pub(crate) fn causes<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
@@ -303,7 +306,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.connect_stream(uri, Alpn::Grpc, self.1);
+        let Self(dialer, timeouts) = self;
+        let connecting = dialer.connect_stream(uri, Alpn::Grpc, *timeouts);
         Box::pin(async move { Ok(TokioIo::new(connecting.await?)) })
     }
 }

@@ -92,9 +92,11 @@ fn invalid(message: impl fmt::Display) -> Fault {
         .hint("certificates and keys must be PEM files that fit together")
 }
 
+/// The cryptography of all connections: ring.
 #[expect(
     deprecated,
-    reason = "it has what the connections need, and the provider with post-quantum cryptography takes minutes to compile"
+    reason = "it has what the connections need, and the provider with post-quantum cryptography \
+        takes minutes to compile"
 )]
 pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()

@@ -7,6 +7,9 @@
 //!    has.
 //! 3. The agent is the installation that is registered for the node, or a new ephemeral node.
 //! 4. The agent is not a clone of a connected one.
+//!
+//! The *epoch* tells a restored cluster from the original, and the *generation* numbers a node's
+//! desired states. An *ephemeral* node joins and leaves without a person's approval.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -80,6 +83,7 @@ impl AgentStream {
             self.api.propose_as_control_plane(command).await?;
         }
         self.register(&node, &identity, &status).await?;
+
         // Share one copy of the name between the state, the session and its reports.
         let node = self
             .api
@@ -133,8 +137,9 @@ impl AgentStream {
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
-                    "node {node} belongs to the cluster of epoch {}, but this cluster has epoch {epoch}: it was restored from a backup. \
-                     To move the node here, which changes nothing on it: kctl node approve {node}",
+                    "node {node} belongs to the cluster of epoch {}, but this cluster has epoch \
+                     {epoch}: it was restored from a backup. To move the node here, which \
+                     changes nothing on it: kctl node approve {node}",
                     hello.epoch
                 ),
             ));
@@ -163,6 +168,7 @@ impl AgentStream {
     ) -> Result<Option<Command>, Fault> {
         let reject_reason = self.api.reject_reason(node, hello);
         match self.classify_arrival(node, group, hello, status, reject_reason)? {
+            // `reject_reason` decides about these below.
             None | Some(Arrival::Known | Arrival::Rejected(_)) => {}
             Some(Arrival::New(command)) => return Ok(Some(*command)),
             Some(Arrival::Early(fault)) => return Err(fault),

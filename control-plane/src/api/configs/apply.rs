@@ -72,6 +72,7 @@ impl Api {
                 revision: known,
             });
         }
+
         if !update.dry_run {
             self.publisher
                 .view(|sources| admission::configs::ensure_writable(sources, &update.group))?;
@@ -91,6 +92,7 @@ impl Api {
             name_entries_in_problems(&mut comparison.problems, &update.request.entries);
         }
 
+        // A viewer may have made the plan, whose fingerprint then leaves out secret values.
         let is_plan_current = update.fingerprint.is_empty()
             || update.fingerprint == comparison.fingerprint
             || update.fingerprint == compared.masked_fingerprint();
@@ -139,6 +141,7 @@ impl Api {
         // Store the set before proposing the revision, which only refers to it.
         let bytes =
             serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+        // Older members cannot store that the traffic is watched after a revision.
         let can_watch = self
             .consensus
             .with_state(|state| state.feature_level >= Level::FOUR);

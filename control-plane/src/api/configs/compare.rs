@@ -1,7 +1,8 @@
 //! Compares a requested change of plugin configurations with what Kong has.
 //!
-//! The leader loads the group's newest set, and an agent compares it, merged with the request, with
-//! Kong. A *fingerprint* identifies the result, so that a later apply can detect an outdated plan.
+//! The leader loads the group's newest *set*: the configurations that kctl manages there. An agent
+//! merges the request into it, and compares the result with Kong. A *fingerprint* identifies that
+//! comparison, so that a later apply can detect an outdated plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +34,7 @@ pub(super) struct ComparedRequest {
 }
 
 impl ComparedRequest {
-    /// Covers secret values too, so it would let its reader check guesses.
+    /// The full fingerprint. It covers secret values, so a viewer could use it to check guesses.
     fn fingerprint(&self) -> String {
         let Answer {
             comparison, digest, ..
@@ -43,15 +44,9 @@ impl ComparedRequest {
 
     /// Covers only the changes as a viewer sees them.
     pub fn masked_fingerprint(&self) -> String {
-        self.hash(
-            &self
-                .answer
-                .comparison
-                .changes
-                .iter()
-                .map(change_view)
-                .collect::<Vec<_>>(),
-        )
+        let changes = &self.answer.comparison.changes;
+        let masked_changes: Vec<_> = changes.iter().map(change_view).collect();
+        self.hash(&masked_changes)
     }
 
     fn hash(&self, content: &impl serde::Serialize) -> String {
@@ -120,6 +115,7 @@ impl Api {
             .collect();
         stored.owned.retain(|id| !skipped_ids.contains(id));
 
+        // A blind comparison ignores secret values, so that a viewer cannot test guesses of them.
         let blind = !can_read_secrets() && !request.entries.is_empty();
         let mut question = Question {
             stored,
@@ -157,11 +153,14 @@ impl Api {
         let mut set = self
             .load_config_set(group, newest.map(|revision| revision.set))
             .await?;
+
         if let Some(revision) = newest
             && let Some(refused_by_kong) = &revision.applied
         {
             set.mark_applied(|id| refused_by_kong.contains_key(id));
         }
+
+        // A plugin that was removed and installed anew has lost its former configurations.
         self.consensus.with_state(|state| {
             if let Some(record) = state.groups.get(group) {
                 let stored_at = record
@@ -196,19 +195,16 @@ impl Api {
         suspended
     }
 
-    /// The plugins of the set whose configurations kctl leaves alone now.
+    /// The plugins of the set whose configurations kctl leaves alone, because they are being
+    /// installed for the first time, are being removed, or were removed.
     pub(super) fn suspended_plugins(&self, group: &GroupName, set: &ConfigSet) -> BTreeSet<String> {
         self.consensus.with_state(|state| {
             let Some(record) = state.groups.get(group) else {
                 return BTreeSet::new();
             };
-            let plugins = set
-                .entries
-                .iter()
-                .map(|e| &e.name)
-                .collect::<BTreeSet<_>>()
-                .into_iter();
+            let plugins: BTreeSet<_> = set.entries.iter().map(|entry| &entry.name).collect();
             plugins
+                .into_iter()
                 .filter(|plugin| is_suspended(state, record, plugin))
                 .cloned()
                 .collect()

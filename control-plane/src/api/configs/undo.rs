@@ -1,7 +1,7 @@
 //! Builds the update that restores an earlier revision of a group's plugin configurations.
 //!
-//! An undo is an ordinary update: it requests the entries of the earlier set, and prunes the
-//! others.
+//! Each revision stores a *set*: all configurations that kctl managed at the time. An undo is an
+//! ordinary update: it requests the entries of the earlier set, and prunes the others.
 
 use std::collections::BTreeSet;
 
@@ -59,6 +59,7 @@ impl Api {
         })
     }
 
+    /// Builds the request that turns the current set into that of `target`.
     async fn build_restore_request(
         &self,
         group: &GroupName,
@@ -72,6 +73,7 @@ impl Api {
             .filter_map(|entry| entry.id.clone())
             .collect();
 
+        // A plugin that was removed and installed anew has lost its former configurations.
         self.consensus.with_state(|state| {
             let Some(record) = state.groups.get(group) else {
                 return;
@@ -97,14 +99,17 @@ impl Api {
             }
         }
 
+        // Leave out plugins that were removed, or whose removal or first install is under way.
         let suspended_plugins = self.suspended_plugins(group, &old_set);
         old_set
             .entries
             .retain(|entry| !suspended_plugins.contains(&entry.name));
 
+        // Services, routes and consumers may have been renamed since, so send their ids too.
         let parents = current_set.parents.into_iter().chain(old_set.parents);
         Ok(exchange::Request {
             entries: old_set.entries,
+            // Without tags, the prune applies to all managed configurations.
             prune: Some(BTreeSet::new()),
             parents: Some(parents.collect()),
             ..exchange::Request::default()

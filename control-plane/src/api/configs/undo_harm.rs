@@ -90,6 +90,7 @@ impl Api {
         caller.scope(join_all(undos)).await;
     }
 
+    /// Tries the undo once. If it cannot succeed, or this is the last try, records the failure.
     async fn undo_or_give_up(
         &self,
         group: &GroupName,
@@ -112,7 +113,12 @@ impl Api {
             },
             Err(fault) if is_last_try => fault.into(),
             Err(fault) => {
-                return tracing::warn!(%group, revision, %fault, "cannot undo a harmful revision yet");
+                return tracing::warn!(
+                    %group,
+                    revision,
+                    %fault,
+                    "cannot undo a harmful revision yet"
+                );
             }
         };
 
@@ -146,6 +152,7 @@ impl Api {
         };
         let update = self.build_undo(&request).await?;
         let update = ConfigUpdate {
+            // Do not undo a revision that a person has added meanwhile.
             base: Some(revision),
             check: TrafficCheck::Off,
             ..update

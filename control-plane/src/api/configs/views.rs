@@ -75,6 +75,7 @@ pub(super) fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
 }
 
 pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView {
+    // Once a revision is applied, `applied` holds the configurations that Kong rejected.
     let refused = revision
         .applied
         .iter()
@@ -97,6 +98,7 @@ pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView
         refused: refused.collect(),
         waiting: None,
         watching: false,
+        // Only a cluster with older members stores a revision without watching its traffic.
         checked: if revision.watch.is_some() {
             outcome.checked
         } else {
@@ -109,7 +111,7 @@ pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView
     }
 }
 
-/// "2 created, 1 deleted"; never a value.
+/// Counts the changes, as in "2 created, 1 deleted". It never shows a configuration's values.
 pub(super) fn summarize(comparison: &Comparison) -> String {
     let mut parts = Vec::new();
     for (action, word) in [

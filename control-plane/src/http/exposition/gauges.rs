@@ -1,7 +1,7 @@
-//! Derives gauges from the newest status view, at each scrape.
+//! Derives the gauges of `/metrics` from the newest status view, at each scrape.
 //!
-//! A sample is a pair of label values and a number. To count things, each one becomes a sample of
-//! 1, and [`sum_by_labels`] adds those with equal labels.
+//! Each `encode_*` method declares a [`Metric`], pushes its samples and encodes it. To count
+//! things, it pushes a 1 for each, and [`Metric::sum_by_labels`] adds those with equal labels.
 //!
 //! Every member reports the whole fleet, so a sum over members counts nodes twice.
 
@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{NodeView, StatusView};
+use kctl_shared::proto::v1::{ClusterView, NodeView, OperationView, StatusView};
 use kctl_shared::spec::Stage;
 use kctl_shared::time::Timestamp;
 use prometheus_client::collector::Collector;
@@ -28,12 +28,14 @@ const NODE_STATES: &[NodeState; 4] = &[
     NodeState::Lost,
     NodeState::Unknown,
 ];
-const LIVE_PHASES: [&str; 4] = ["Pending", "Progressing", "Paused", "RollingBack"];
+/// The phases of running operations, which are also exported at 0.
+const RUNNING_PHASES: [&str; 4] = ["Pending", "Progressing", "Paused", "RollingBack"];
 
 /// The inputs of one scrape.
 #[derive(Debug)]
 pub(super) struct Scrape {
     pub view: Arc<StatusView>,
+    /// The Raft state of the member that answers.
     pub member: Gauges,
     pub version: &'static str,
     pub event_streams: u64,
@@ -43,360 +45,384 @@ pub(super) struct Scrape {
 }
 
 impl Collector for Scrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let out = &mut Writer(encoder);
-        self.encode_member(out)?;
-        self.encode_cluster(out)?;
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut encoder;
+        self.encode_this_member(out)?;
+        self.encode_members_by_state(out)?;
+        self.encode_nodes_by_state(out)?;
+        self.encode_cluster_conditions(out)?;
+        self.encode_problems(out)?;
         self.encode_expiries(out)?;
         self.encode_plugins(out)?;
-        self.encode_operations(out)?;
+        self.encode_operations_by_phase(out)?;
+        self.encode_stalls(out)?;
+        self.encode_waits(out)?;
         if self.per_node {
             self.encode_nodes(out)?;
             self.encode_plugins_on_nodes(out)?;
+            self.encode_plugin_errors(out)?;
         }
         Ok(())
     }
 }
 
 impl Scrape {
-    fn encode_member(&self, out: &mut Writer<'_>) -> fmt::Result {
-        out.gauge(
-            "kctl_build_info",
-            "Version of the member.",
-            ["version"],
-            [([self.version], 1)],
-        )?;
-        let Gauges {
-            term,
-            is_leader: leads,
-            applied_index,
-        } = self.member;
-        for (name, help, value) in [
-            ("kctl_raft_term", "Current Raft term of this member.", term),
-            (
-                "kctl_raft_leader",
-                "1 if this member is the leader.",
-                leads.into(),
-            ),
-            (
-                "kctl_raft_applied_index",
-                "Last log index that this member applied.",
-                applied_index,
-            ),
-            (
-                "kctl_http_event_streams",
-                "Open event streams on this member.",
-                self.event_streams,
-            ),
-        ] {
-            out.gauge(name, help, [], [([], value)])?;
-        }
-        Ok(())
-    }
+    fn encode_this_member(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut build = Metric::gauge("kctl_build_info", "Version of the member.", ["version"]);
+        build.push([self.version], 1);
+        build.encode(out)?;
 
-    fn encode_cluster(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let view = &self.view;
-        let members = view
-            .cluster
-            .iter()
-            .flat_map(|cluster| &cluster.members)
-            .map(|member| ([member.state.as_str()], 1));
-        out.gauge(
-            "kctl_members",
-            "Control plane members by state.",
-            ["state"],
-            sum_by_labels(members),
+        encode_single_value(
+            out,
+            "kctl_raft_term",
+            "Current Raft term of this member.",
+            self.member.term,
         )?;
-        let zeros = NODE_STATES.iter().map(|state| ([state.as_str()], 0));
-        let states = zeros.chain(view.nodes.iter().map(|node| ([node.state.as_str()], 1)));
-        out.gauge(
-            "kctl_nodes",
-            "Nodes by state of their agent.",
-            ["state"],
-            sum_by_labels(states),
+        encode_single_value(
+            out,
+            "kctl_raft_leader",
+            "1 if this member is the leader.",
+            self.member.is_leader.into(),
         )?;
-
-        let codes = view
-            .cluster
-            .iter()
-            .flat_map(|cluster| &cluster.conditions)
-            .map(|condition| ([condition.code.as_str()], 1));
-        let help = "Warnings about members, the authority and tokens.";
-        out.gauge(
-            "kctl_cluster_conditions",
-            help,
-            ["code"],
-            sum_by_labels(codes),
+        encode_single_value(
+            out,
+            "kctl_raft_applied_index",
+            "Last log index that this member applied.",
+            self.member.applied_index,
         )?;
-        let problems = view.attention.iter().map(|problem| {
-            (
-                [&*problem.severity, &*problem.code],
-                problem.nodes.len().max(1) as u64,
-            )
-        });
-        let help = "Problems that kctl status lists; one for each node that has it.";
-        out.gauge(
-            "kctl_problems",
-            help,
-            ["severity", "code"],
-            sum_by_labels(problems),
+        encode_single_value(
+            out,
+            "kctl_http_event_streams",
+            "Open event streams on this member.",
+            self.event_streams,
         )
     }
 
-    fn encode_expiries(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let mut expiries = Vec::new();
-        for expiry in self
-            .view
-            .cluster
-            .iter()
-            .flat_map(|cluster| &cluster.expiries)
-        {
-            expiries.push(([&*expiry.kind, &*expiry.subject], expiry.expires_at));
+    fn encode_members_by_state(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric =
+            Metric::gauge("kctl_members", "Control plane members by state.", ["state"]);
+        if let Some(ClusterView { members, .. }) = &self.view.cluster {
+            for member in members {
+                metric.push([&member.state], 1);
+            }
+        }
+        metric.sum_by_labels().encode(out)
+    }
+
+    fn encode_nodes_by_state(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = Metric::gauge("kctl_nodes", "Nodes by state of their agent.", ["state"]);
+        for state in NODE_STATES {
+            metric.push([state.as_str()], 0);
+        }
+        for node in &self.view.nodes {
+            metric.push([&node.state], 1);
+        }
+        metric.sum_by_labels().encode(out)
+    }
+
+    fn encode_cluster_conditions(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = Metric::gauge(
+            "kctl_cluster_conditions",
+            "Warnings about members, the authority and tokens.",
+            ["code"],
+        );
+        if let Some(ClusterView { conditions, .. }) = &self.view.cluster {
+            for condition in conditions {
+                metric.push([&condition.code], 1);
+            }
+        }
+        metric.sum_by_labels().encode(out)
+    }
+
+    fn encode_problems(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = Metric::gauge(
+            "kctl_problems",
+            "Problems that kctl status lists; one for each node that has it.",
+            ["severity", "code"],
+        );
+        for problem in &self.view.attention {
+            // A problem that names no node counts once.
+            let count = problem.nodes.len().max(1) as u64;
+            metric.push([&problem.severity, &problem.code], count);
+        }
+        metric.sum_by_labels().encode(out)
+    }
+
+    fn encode_expiries(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = Metric::gauge(
+            "kctl_expiry_timestamp_seconds",
+            "When a certificate, the authority or a token expires.",
+            ["kind", "subject"],
+        );
+        if let Some(ClusterView { expiries, .. }) = &self.view.cluster {
+            for expiry in expiries {
+                if let Some(seconds) = unix_seconds(expiry.expires_at) {
+                    metric.push([&expiry.kind, &expiry.subject], seconds);
+                }
+            }
         }
         if self.per_node {
             for node in &self.view.nodes {
-                expiries.push((["node", &*node.id], node.certificate_expires_at));
+                if let Some(seconds) = unix_seconds(node.certificate_expires_at) {
+                    metric.push(["node", &node.id], seconds);
+                }
             }
         }
-        let times = expiries
-            .into_iter()
-            .filter_map(|(labels, at)| Some((labels, u64::try_from(at?.seconds).ok()?)));
-        let help = "When a certificate, the authority or a token expires.";
-        out.gauge(
-            "kctl_expiry_timestamp_seconds",
-            help,
-            ["kind", "subject"],
-            times,
-        )
+        metric.encode(out)
     }
 
-    fn encode_plugins(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let labels = ["group", "plugin", "version"];
-        let installed = || {
-            self.view
-                .plugins
-                .iter()
-                .map(|plugin| ([&*plugin.group, &*plugin.name, &*plugin.version], plugin))
-        };
-
-        let enabled = installed().map(|(labels, plugin)| (labels, plugin.nodes_enabled.into()));
-        let enabled =
-            sum_by_labels(enabled.chain(other_releases(&self.view).map(|labels| (labels, 1))));
-        let help = "Nodes that have proven that Kong loaded the plugin.";
-        out.gauge("kctl_plugin_nodes_enabled", help, labels, enabled)?;
-        let total = installed().map(|(labels, plugin)| (labels, plugin.nodes_total.into()));
-        out.gauge(
+    fn encode_plugins(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let label_names = ["group", "plugin", "version"];
+        let mut enabled = Metric::gauge(
+            "kctl_plugin_nodes_enabled",
+            "Nodes that have proven that Kong loaded the plugin.",
+            label_names,
+        );
+        let mut total = Metric::gauge(
             "kctl_plugin_nodes",
             "Nodes that should have the plugin.",
-            labels,
-            total,
-        )
+            label_names,
+        );
+
+        for plugin in &self.view.plugins {
+            let labels: [&str; 3] = [&plugin.group, &plugin.name, &plugin.version];
+            enabled.push(labels, plugin.nodes_enabled.into());
+            total.push(labels, plugin.nodes_total.into());
+        }
+        count_other_releases(&self.view, &mut enabled);
+
+        enabled.sum_by_labels().encode(out)?;
+        total.encode(out)
     }
 
-    fn encode_operations(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let running = || {
-            self.view
-                .operations
-                .iter()
-                .filter(|operation| operation.finished_at.is_none())
-        };
-        let zeros = LIVE_PHASES.into_iter().map(|phase| ([phase], 0));
-        let phases = zeros.chain(running().map(|operation| ([operation.phase.as_str()], 1)));
-        out.gauge(
-            "kctl_operations",
-            "Running operations by phase.",
-            ["phase"],
-            sum_by_labels(phases),
-        )?;
+    fn running_operations(&self) -> impl Iterator<Item = &OperationView> {
+        self.view
+            .operations
+            .iter()
+            .filter(|operation| operation.finished_at.is_none())
+    }
 
-        let stalls = running().flat_map(|operation| {
-            let seconds =
-                stall::stalled_since(operation).map_or(0, |since| self.now.since(since) / 1000);
-            operation.plugins.iter().map(move |plugin| {
-                (
-                    [&*operation.id, &*operation.group, plugin.as_str()],
-                    seconds,
-                )
-            })
-        });
-        let help =
-            "Time since the last progress of a running operation; 0 while it waits as planned.";
-        out.gauge(
+    fn encode_operations_by_phase(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric =
+            Metric::gauge("kctl_operations", "Running operations by phase.", ["phase"]);
+        for phase in RUNNING_PHASES {
+            metric.push([phase], 0);
+        }
+        for operation in self.running_operations() {
+            metric.push([&operation.phase], 1);
+        }
+        metric.sum_by_labels().encode(out)
+    }
+
+    fn encode_stalls(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = Metric::gauge(
             "kctl_operation_stalled_seconds",
-            help,
+            "Time since the last progress of a running operation; 0 while it waits as planned.",
             ["operation", "group", "plugin"],
-            stalls,
-        )?;
+        );
+        for operation in self.running_operations() {
+            let stalled_ms =
+                stall::stalled_since(operation).map_or(0, |since| self.now.since(since));
+            for plugin in &operation.plugins {
+                metric.push([&operation.id, &operation.group, plugin], stalled_ms / 1000);
+            }
+        }
+        metric.encode(out)
+    }
 
-        let waits = running().flat_map(|operation| {
-            operation
-                .waiting_on
-                .iter()
-                .map(move |wait| (operation, wait))
-        });
-        let waits = waits.filter(|(_, wait)| self.per_node || wait.node.is_empty());
-        let waits =
-            waits.map(|(operation, wait)| ([&*operation.id, &*wait.node, &*wait.reason], 1));
-        let help = "1 for each reason why an operation waits.";
-        out.gauge(
+    fn encode_waits(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = Metric::gauge(
             "kctl_operation_waiting",
-            help,
+            "1 for each reason why an operation waits.",
             ["operation", "node", "reason"],
-            waits,
-        )
+        );
+        for operation in self.running_operations() {
+            for wait in &operation.waiting_on {
+                if self.per_node || wait.node.is_empty() {
+                    metric.push([&operation.id, &wait.node, &wait.reason], 1);
+                }
+            }
+        }
+        metric.encode(out)
     }
 
-    fn encode_nodes(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let nodes = &self.view.nodes;
-        let sample_per_node = |value: fn(&NodeView) -> u64| {
-            nodes
-                .iter()
-                .map(move |node| ([node.id.as_str()], value(node)))
-        };
-        let help = "1 if the node's Kong is ready for requests.";
-        out.gauge(
+    fn encode_nodes(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut ready = Metric::gauge(
             "kctl_node_ready",
-            help,
+            "1 if the node's Kong is ready for requests.",
             ["node"],
-            sample_per_node(|node| node.ready.into()),
-        )?;
-        let help = "Kong workers that still run an earlier configuration.";
-        out.gauge(
+        );
+        let mut old_workers = Metric::gauge(
             "kctl_node_old_workers",
-            help,
+            "Kong workers that still run an earlier configuration.",
             ["node"],
-            sample_per_node(|node| node.old_workers.into()),
-        )?;
-        let help = "Generation of the spec that the node last reported on.";
-        out.gauge(
+        );
+        let mut generations = Metric::gauge(
             "kctl_node_observed_generation",
-            help,
+            "Generation of the spec that the node last reported on.",
             ["node"],
-            sample_per_node(|node| node.observed_generation),
-        )?;
+        );
+        let mut conditions = Metric::gauge(
+            "kctl_node_condition",
+            "1 for each code that the node's agent reports.",
+            ["node", "code"],
+        );
 
-        let conditions = nodes.iter().flat_map(|node| {
-            node.conditions
-                .iter()
-                .map(move |condition| ([&*node.id, &*condition.code], 1))
-        });
-        let help = "1 for each code that the node's agent reports.";
-        out.gauge("kctl_node_condition", help, ["node", "code"], conditions)
+        for node in &self.view.nodes {
+            ready.push([&node.id], node.ready.into());
+            old_workers.push([&node.id], node.old_workers.into());
+            generations.push([&node.id], node.observed_generation);
+            for condition in &node.conditions {
+                conditions.push([&node.id, &condition.code], 1);
+            }
+        }
+
+        ready.encode(out)?;
+        old_workers.encode(out)?;
+        generations.encode(out)?;
+        conditions.encode(out)
     }
 
-    fn encode_plugins_on_nodes(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let nodes = &self.view.nodes;
-        let node_plugins = || {
-            nodes.iter().flat_map(|node| {
-                node.plugins
-                    .iter()
-                    .map(move |plugin| (node.id.as_str(), plugin))
-            })
-        };
-        let stages = node_plugins()
-            .map(|(node, plugin)| ([node, &*plugin.name, &*plugin.version, &*plugin.stage], 1));
-        let help = "Last stage of a plugin that the node has proven.";
-        out.gauge(
+    fn encode_plugins_on_nodes(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut stages = Metric::gauge(
             "kctl_node_plugin_stage",
-            help,
+            "Last stage of a plugin that the node has proven.",
             ["node", "plugin", "version", "stage"],
-            stages,
-        )?;
-        let states =
-            node_plugins().map(|(node, plugin)| ([node, &*plugin.name, &*plugin.state], 1));
-        let help = "Current state of a plugin on a node.";
-        out.gauge(
-            "kctl_node_plugin_state",
-            help,
-            ["node", "plugin", "state"],
-            states,
-        )?;
+        );
+        for node in &self.view.nodes {
+            for plugin in &node.plugins {
+                stages.push([&node.id, &plugin.name, &plugin.version, &plugin.stage], 1);
+            }
+        }
+        stages.encode(out)?;
 
-        // A counter that begins at 0 lets `increase` see its first errors.
-        let running = node_plugins()
-            .filter(|(_, plugin)| plugin.stage == Stage::Enabled)
-            .map(|(node, plugin)| ([node, &*plugin.name, &*plugin.version], 0));
-        let errors = nodes.iter().flat_map(|node| {
-            node.errors
-                .iter()
-                .map(move |error| ([&*node.id, &*error.plugin, &*error.version], error.count))
-        });
-        let name = "kctl_node_plugin_errors";
-        let help = "Uncaught Lua errors of a release on a node.";
-        out.metric(
-            MetricType::Counter,
-            name,
-            help,
+        let mut states = Metric::gauge(
+            "kctl_node_plugin_state",
+            "Current state of a plugin on a node.",
+            ["node", "plugin", "state"],
+        );
+        for node in &self.view.nodes {
+            for plugin in &node.plugins {
+                states.push([&node.id, &plugin.name, &plugin.state], 1);
+            }
+        }
+        states.encode(out)
+    }
+
+    fn encode_plugin_errors(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = Metric::counter(
+            "kctl_node_plugin_errors",
+            "Uncaught Lua errors of a release on a node.",
             ["node", "plugin", "version"],
-            sum_by_labels(running.chain(errors)),
-        )
+        );
+        for node in &self.view.nodes {
+            for plugin in &node.plugins {
+                // A counter that begins at 0 lets PromQL's `increase` see its first errors.
+                if plugin.stage == Stage::Enabled {
+                    metric.push([&node.id, &plugin.name, &plugin.version], 0);
+                }
+            }
+            for error in &node.errors {
+                metric.push([&node.id, &error.plugin, &error.version], error.count);
+            }
+        }
+        metric.sum_by_labels().encode(out)
     }
 }
 
-/// Group, plugin and version for each node that runs another release than the installed one, as it
-/// does during an upgrade. Like a plugin's view, this leaves out nodes that are leaving, and
-/// ephemeral nodes that are lost.
-fn other_releases(view: &StatusView) -> impl Iterator<Item = [&str; 3]> {
-    let installed: BTreeMap<_, _> = view
+/// Pushes a 1 for each node that runs another release than the installed one, as it does during an
+/// upgrade. The labels are group, plugin and version.
+fn count_other_releases<'a>(view: &'a StatusView, enabled: &mut Metric<'a, 3>) {
+    let installed_digests: BTreeMap<_, _> = view
         .plugins
         .iter()
         .map(|plugin| ((&plugin.group, &plugin.name), &plugin.digest))
         .collect();
 
-    let node_plugins = view
-        .nodes
-        .iter()
-        .filter(|node| node.leaving.is_none() && !(node.ephemeral && node.state == NodeState::Lost))
-        .flat_map(|node| node.plugins.iter().map(move |plugin| (&node.group, plugin)));
-    let others = node_plugins.filter(move |(group, plugin)| {
-        plugin.stage == Stage::Enabled
-            && installed
-                .get(&(*group, &plugin.name))
-                .is_some_and(|digest| **digest != plugin.digest)
-    });
-    others.map(|(group, plugin)| [group.as_str(), &*plugin.name, &*plugin.version])
-}
-
-/// Adds up the values of samples with equal labels.
-fn sum_by_labels<Labels: Ord>(
-    samples: impl Iterator<Item = (Labels, u64)>,
-) -> BTreeMap<Labels, u64> {
-    let mut sums = BTreeMap::new();
-    for (labels, value) in samples {
-        *sums.entry(labels).or_default() += value;
+    // A plugin's view leaves out the same nodes.
+    for node in view.nodes.iter().filter(|node| !is_departing(node)) {
+        for plugin in &node.plugins {
+            let is_other_release = installed_digests
+                .get(&(&node.group, &plugin.name))
+                .is_some_and(|digest| **digest != plugin.digest);
+            if plugin.stage == Stage::Enabled && is_other_release {
+                enabled.push([&node.group, &plugin.name, &plugin.version], 1);
+            }
+        }
     }
-    sums
 }
 
-/// Encodes metrics whose label values are borrowed from the view.
-struct Writer<'a>(DescriptorEncoder<'a>);
+fn is_departing(node: &NodeView) -> bool {
+    node.leaving.is_some() || (node.ephemeral && node.state == NodeState::Lost)
+}
 
-impl Writer<'_> {
-    fn gauge<'v, const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        labels: [&str; N],
-        samples: impl IntoIterator<Item = ([&'v str; N], u64)>,
-    ) -> fmt::Result {
-        self.metric(MetricType::Gauge, name, help, labels, samples)
+fn unix_seconds(time: Option<prost_types::Timestamp>) -> Option<u64> {
+    u64::try_from(time?.seconds).ok()
+}
+
+/// Encodes a gauge without labels.
+fn encode_single_value(
+    out: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    value: u64,
+) -> fmt::Result {
+    let mut metric = Metric::gauge(name, help, []);
+    metric.push([], value);
+    metric.encode(out)
+}
+
+/// A metric with `N` labels, whose values are borrowed from the view.
+struct Metric<'a, const N: usize> {
+    kind: MetricType,
+    name: &'a str,
+    help: &'a str,
+    label_names: [&'a str; N],
+    /// The label values and the number of each sample.
+    samples: Vec<([&'a str; N], u64)>,
+}
+
+impl<'a, const N: usize> Metric<'a, N> {
+    fn gauge(name: &'a str, help: &'a str, label_names: [&'a str; N]) -> Self {
+        Self {
+            kind: MetricType::Gauge,
+            name,
+            help,
+            label_names,
+            samples: Vec::new(),
+        }
+    }
+
+    fn counter(name: &'a str, help: &'a str, label_names: [&'a str; N]) -> Self {
+        Self {
+            kind: MetricType::Counter,
+            ..Self::gauge(name, help, label_names)
+        }
+    }
+
+    fn push(&mut self, labels: [&'a str; N], value: u64) {
+        self.samples.push((labels, value));
+    }
+
+    /// Merges samples with equal labels by adding their values.
+    fn sum_by_labels(mut self) -> Self {
+        let mut sums = BTreeMap::<_, u64>::new();
+        for (labels, value) in self.samples {
+            *sums.entry(labels).or_default() += value;
+        }
+        self.samples = sums.into_iter().collect();
+        self
     }
 
     /// Of samples with equal labels only the last is kept, because Prometheus rejects a whole
     /// scrape with a duplicate.
-    fn metric<'v, const N: usize>(
-        &mut self,
-        kind: MetricType,
-        name: &str,
-        help: &str,
-        labels: [&str; N],
-        samples: impl IntoIterator<Item = ([&'v str; N], u64)>,
-    ) -> fmt::Result {
-        let mut metric = self.0.encode_descriptor(name, help, None, kind)?;
-        for (values, value) in BTreeMap::from_iter(samples) {
-            let pairs: [_; N] = std::array::from_fn(|i| (labels[i], values[i]));
+    fn encode(self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metric = out.encode_descriptor(self.name, self.help, None, self.kind)?;
+        let names = self.label_names;
+        for (labels, value) in BTreeMap::from_iter(self.samples) {
+            let pairs: [_; N] = std::array::from_fn(|i| (names[i], labels[i]));
             let mut sample = metric.encode_family(&pairs)?;
-            match kind {
+            match self.kind {
                 MetricType::Counter => sample.encode_counter::<NoLabelSet, _, u64>(&value, None)?,
                 _ => sample.encode_gauge(&value)?,
             }

@@ -1,4 +1,4 @@
-//! Takes descriptions from the comments of the protobuf files.
+//! Takes the descriptions of the OpenAPI document from the comments of the protobuf files.
 
 use prost_reflect::FileDescriptor;
 use serde_json::Value;

@@ -1,4 +1,7 @@
-//! Derives a JSON Schema from each message that the document uses.
+//! Derives a JSON Schema from each protobuf message that the OpenAPI document uses.
+//!
+//! While the document is built, [`Schemas`] hands out `$ref`s and records their messages. At the
+//! end, [`Schemas::into_components`] writes the schemas that these references point to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +20,7 @@ enum Direction {
 /// Collects the messages that operations refer to.
 #[derive(Default)]
 pub(super) struct Schemas {
+    /// By name: each message, and the directions in which it is sent.
     messages: BTreeMap<String, (MessageDescriptor, BTreeSet<Direction>)>,
 }
 
@@ -37,6 +41,7 @@ impl Schemas {
 
     /// Records that the message and all messages in it are used in this direction.
     fn add(&mut self, message: &MessageDescriptor, direction: Direction) {
+        // Maps and timestamps are described inline.
         let has_schema = !message.is_map_entry() && message.full_name() != TIMESTAMP;
         if has_schema {
             let entry = self.messages.entry(message.name().to_owned());
@@ -57,7 +62,10 @@ impl Schemas {
         let fault = json!({
             "type": "object",
             "properties": {
-                "code": { "type": "string", "description": "A stable code; `kctl explain CODE` has the long form." },
+                "code": {
+                    "type": "string",
+                    "description": "A stable code; `kctl explain CODE` has the long form.",
+                },
                 "message": { "type": "string", "description": "What failed, where and why." },
                 "hint": { "type": "string", "description": "What to try next; may be empty." },
             },
@@ -80,10 +88,12 @@ fn message_schema(message: &MessageDescriptor, directions: &BTreeSet<Direction>)
         .collect();
     let mut schema = json!({ "type": "object", "properties": properties });
 
-    if !directions.contains(&Direction::Response) {
+    let is_only_in_requests = !directions.contains(&Direction::Response);
+    if is_only_in_requests {
         schema["additionalProperties"] = false.into();
     }
-    if !directions.contains(&Direction::Request) {
+    let is_only_in_responses = !directions.contains(&Direction::Request);
+    if is_only_in_responses {
         let present = message
             .fields()
             .filter(|field| !is_omitted_when_empty(field));
@@ -95,7 +105,8 @@ fn message_schema(message: &MessageDescriptor, directions: &BTreeSet<Direction>)
 fn field_schema(field: &FieldDescriptor) -> Value {
     let schema = match field.kind() {
         Kind::Message(entry) if field.is_map() => {
-            json!({ "type": "object", "additionalProperties": value_schema(&entry.map_entry_value_field().kind()) })
+            let values = value_schema(&entry.map_entry_value_field().kind());
+            json!({ "type": "object", "additionalProperties": values })
         }
         kind if field.is_list() => json!({ "type": "array", "items": value_schema(&kind) }),
         kind if field.supports_presence() => {

@@ -133,7 +133,8 @@ impl Preview {
         if let Some(terms) = &confirmation.terms
             && *terms != self.terms_hash()
         {
-            let message = "Nothing was changed, because the plan has changed since your preview. Check the new plan below.";
+            let message = "Nothing was changed, because the plan has changed since your preview. \
+                Check the new plan below.";
             return Some(message.into());
         }
         if let Some(name) = &self.name_to_type

@@ -11,9 +11,11 @@ pub(super) struct Advice {
 }
 
 impl Advice {
+    /// Splits `text` at its commands, and drops the backticks around them.
     pub fn new(text: &str) -> Self {
         let mut parts: Vec<(String, String)> = Vec::new();
         let mut position = 0;
+        // A command that was cut short with `…` would not run, so it stays plain text.
         for command in find_commands(text).filter(|command| !command.is_clipped()) {
             let words = &text[position..command.range.start];
             match parts.last_mut() {
@@ -44,6 +46,7 @@ impl Advice {
     }
 
     pub fn has_commands(&self) -> bool {
+        // The last part is always the text after all commands.
         self.parts.len() > 1
     }
 }

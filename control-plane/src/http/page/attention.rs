@@ -38,7 +38,7 @@ struct Row<'a> {
     fix: Option<Advice>,
     /// The command names only the first nodes.
     is_fix_truncated: bool,
-    /// Set if an operation has the problem.
+    /// The address of the waiting operation, if that is the problem.
     operation: Option<String>,
 }
 
@@ -73,10 +73,16 @@ impl<'a> Row<'a> {
         let operation =
             (problem.code == Code::OPERATION_WAITING).then(|| link::operation(&problem.subject));
         let message = Advice::new(&clip(&problem.message));
+
         // The reason why an operation waits may name its commands itself.
-        let is_repeated = operation.is_some() && message.has_commands();
-        let fix = Some(suggestion::shorten(&problem.fix, MAX_FIX_BYTES))
-            .filter(|fix| !fix.is_empty() && !is_repeated);
+        let is_fix_in_message = operation.is_some() && message.has_commands();
+        let short_fix = suggestion::shorten(&problem.fix, MAX_FIX_BYTES);
+        let fix = if short_fix.is_empty() || is_fix_in_message {
+            None
+        } else {
+            Some(short_fix)
+        };
+
         Self {
             problem,
             badge: severity_badge(problem),

@@ -21,6 +21,7 @@ const SHORT_DIGEST_CHARS: usize = 12;
 pub(super) struct Catalogue<'a> {
     /// Each plugin with the number of nodes that run it.
     plugins: Vec<Reach<'a>>,
+    /// Plugins that were put on nodes without kctl.
     by_hand: Vec<UnmanagedPlugin<'a>>,
 }
 
@@ -61,17 +62,15 @@ struct PluginsPage<'a> {
 /// `/plugins`.
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let ended = request.ended_operations(usize::MAX);
-    let named = ended
-        .iter()
-        .flat_map(|o| o.plugins.iter().map(|name| (name, &o.group)));
-    let mut former: BTreeSet<_> = named.collect();
-    former.retain(|(name, group)| {
-        !request
-            .view
-            .plugins
-            .iter()
-            .any(|p| p.name == **name && p.group == **group)
-    });
+    let mut former = BTreeSet::new();
+    for operation in &ended {
+        for name in &operation.plugins {
+            former.insert((name, &operation.group));
+        }
+    }
+    for installed in &request.view.plugins {
+        former.remove(&(&installed.name, &installed.group));
+    }
 
     let catalogue = Catalogue::new(&request.view, usize::MAX);
     Ok(Content::new("Plugins", &PluginsPage { catalogue, former }))

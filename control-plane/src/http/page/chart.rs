@@ -1,7 +1,8 @@
 //! A column chart of a plugin's uncaught errors before, during and after one rollout.
 //!
 //! Before the rollout it shows the errors of the former release, and from then on those of the new
-//! one. Times are milliseconds since the Unix epoch, aligned to the slots of the error history.
+//! one. Times are milliseconds since the Unix epoch. They are aligned to *slots*, the intervals of
+//! [`SLOT_MS`] for which the member's error history keeps one count.
 
 use std::ops::Range;
 
@@ -109,6 +110,7 @@ impl Axis {
 
 impl<'a> Chart<'a> {
     pub fn new(operation: &'a OperationView, request: &PageRequest) -> Self {
+        // Rounded up, so that the current slot is not drawn as future.
         let now = slot_start(Timestamp::now().0) + SLOT_MS;
         let rollout = rollout_period(operation, now);
         let axis = Axis::around(&rollout);
@@ -159,6 +161,7 @@ fn rollout_period(operation: &OperationView, now: u64) -> Range<u64> {
     start..end.max(start + SLOT_MS)
 }
 
+/// Reads the errors of the former release before the rollout, and of the new one from its start.
 fn load_errors(
     operation: &OperationView,
     rollout: &Range<u64>,

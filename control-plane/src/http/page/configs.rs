@@ -1,4 +1,5 @@
-//! The configurations of a plugin in Kong, and how they differ from what kctl stored.
+//! The part of a plugin's dashboard page that lists its configurations in Kong, and their *drift*:
+//! how they differ from what kctl stored.
 //!
 //! An agent reads them from Kong for each request, in the viewer's name and with secret values
 //! hidden.
@@ -32,6 +33,23 @@ struct CacheKey {
     config_problems: usize,
 }
 
+impl CacheKey {
+    fn new(request: &PageRequest, group: &str, has_running_operation: bool) -> Self {
+        let view = &request.view;
+        let config_problems = view
+            .attention
+            .iter()
+            .map(|problem| Code::parse(&problem.code))
+            .filter(|code| code.is_about(Topic::Configs) || is_declarative_file_error(code))
+            .count();
+        Self {
+            group: view.groups.iter().find(|g| g.name == group).cloned(),
+            has_running_operation,
+            config_problems,
+        }
+    }
+}
+
 /// The cached answers of one live page.
 #[derive(Default)]
 pub(super) struct ConfigsSource {
@@ -59,43 +77,27 @@ struct Row {
 }
 
 impl ConfigsSource {
+    /// Lists the configurations in `group` of the plugin that the request names.
     pub async fn read(
         &mut self,
         request: &PageRequest,
         group: &str,
         has_running_operation: bool,
     ) -> Configs {
-        let group_view = request.view.groups.iter().find(|g| g.name == group);
-        let codes = request
-            .view
-            .attention
-            .iter()
-            .map(|item| Code::parse(&item.code));
-        let problems = codes
-            .filter(|code| code.is_about(Topic::Configs) || is_declarative_file_error(code))
-            .count();
-        let key = CacheKey {
-            group: group_view.cloned(),
-            has_running_operation,
-            config_problems: problems,
+        let key = CacheKey::new(request, group, has_running_operation);
+        let list_request = ListConfigsRequest {
+            group: group.into(),
+            ..Default::default()
         };
-
+        let history_request = ConfigHistoryRequest {
+            group: group.into(),
+        };
         let mut list_client = request.config_client();
         let mut history_client = request.config_client();
         let (list, history) = tokio::join!(
-            self.list.get(
-                key.clone(),
-                list_client.list(ListConfigsRequest {
-                    group: group.into(),
-                    ..Default::default()
-                })
-            ),
-            self.history.get(
-                key,
-                history_client.history(ConfigHistoryRequest {
-                    group: group.into()
-                })
-            ),
+            self.list.get(key.clone(), list_client.list(list_request)),
+            self.history
+                .get(key, history_client.history(history_request)),
         );
 
         let mut plugin_configs: Vec<_> = list
@@ -117,7 +119,11 @@ impl ConfigsSource {
             .map(|view| Row::new(view))
             .collect();
 
+        let command = SuggestedCommand::new("config list")
+            .arg(&request.name)
+            .group(group);
         Configs {
+            // If the list failed, the page shows its fault in place of the rows.
             rows: list.as_ref().map(|_| rows).map_err(Clone::clone),
             more: plugin_configs.len().saturating_sub(MAX_ROWS),
             drift: history
@@ -126,12 +132,7 @@ impl ConfigsSource {
                 .filter(|line| mentions_plugin(line, &request.name))
                 .cloned()
                 .collect(),
-            command: Advice::new(
-                &SuggestedCommand::new("config list")
-                    .arg(&request.name)
-                    .group(group)
-                    .to_string(),
-            ),
+            command: Advice::new(&command.to_string()),
         }
     }
 }

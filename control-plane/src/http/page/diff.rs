@@ -48,13 +48,11 @@ pub(super) async fn show(request: PageRequest) -> Response {
 
 async fn render(request: &PageRequest) -> Result<Content, Fault> {
     let name = request.name.clone();
-    let releases = into_message(
-        request
-            .plugin_client()
-            .releases(ReleasesRequest { name })
-            .await,
-    )?
-    .releases;
+    let response = request
+        .plugin_client()
+        .releases(ReleasesRequest { name })
+        .await;
+    let releases = into_message(response)?.releases;
     let from = find_release(&releases, &request.name, &request.query.from)?;
     let to = find_release(&releases, &request.name, &request.query.to)?;
 
@@ -124,14 +122,11 @@ async fn load_package(request: &PageRequest, digest: &str) -> Result<Package, Fa
     let digest: Digest = digest
         .parse()
         .map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
-    outline(
-        request
-            .reads()
-            .artifact(digest, request.caller.clone())
-            .await?
-            .blob,
-    )
-    .await
+    let artifact = request
+        .reads()
+        .artifact(digest, request.caller.clone())
+        .await?;
+    outline(artifact.blob).await
 }
 
 fn css_class(line: &str) -> &'static str {

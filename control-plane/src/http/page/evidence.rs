@@ -1,4 +1,4 @@
-//! Compares the traffic of the former release with that of the new one.
+//! The dashboard's table that compares an operation's traffic on the former and the new release.
 //!
 //! Each *side* is one row of the table: its figures, and a small chart with one column for each
 //! time step. The charts show requests per node on one scale, so that sides of different size

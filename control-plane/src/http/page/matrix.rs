@@ -33,7 +33,7 @@ pub(super) struct Matrix<'a> {
 #[derive(Debug)]
 struct Column<'a> {
     name: &'a str,
-    /// Set if exactly one group has the plugin.
+    /// How many nodes run the plugin. Set if exactly one group has the plugin.
     reach: Option<Reach<'a>>,
 }
 
@@ -45,6 +45,7 @@ struct Row<'a> {
     kong: StateBadge<'a>,
     /// `None` if the plugin is not on the node.
     cells: Vec<Option<&'a NodePluginView>>,
+    /// How many of the plugins without a column are in each state.
     others: Vec<(StateBadge<'a>, usize)>,
 }
 
@@ -55,17 +56,8 @@ impl<'a> Matrix<'a> {
         let mut installed = Reach::all(&view.plugins, &view.nodes);
         installed.retain(|reach| groups.contains(&reach.plugin.group));
 
-        // Rank each plugin by its worst state on these nodes. The least healthy ones get the
-        // columns.
-        let healthy = urgency(Tone::Good);
-        let mut ranks: BTreeMap<&str, u8> = installed
-            .iter()
-            .map(|reach| (reach.plugin.name.as_str(), healthy))
-            .collect();
-        for plugin in nodes.iter().flat_map(|node| &node.plugins) {
-            let rank = ranks.entry(&plugin.name).or_insert(healthy);
-            *rank = urgency(StateBadge::new(&plugin.state).tone).min(*rank);
-        }
+        // The least healthy plugins get the columns, which are then shown by name.
+        let ranks = rank_by_worst_state(&installed, nodes);
         let mut names: Vec<&str> = ranks.keys().copied().collect();
         names.sort_by_key(|name| (*name != selected_plugin, ranks[name]));
         names.truncate(MAX_COLUMNS);
@@ -87,6 +79,23 @@ impl<'a> Matrix<'a> {
     }
 }
 
+/// Maps each plugin's name to the [`urgency`] of its worst state on `nodes`. Lower is worse.
+fn rank_by_worst_state<'a>(
+    installed: &[Reach<'a>],
+    nodes: &[&'a NodeView],
+) -> BTreeMap<&'a str, u8> {
+    let healthy = urgency(Tone::Good);
+    let mut ranks: BTreeMap<&str, u8> = installed
+        .iter()
+        .map(|reach| (reach.plugin.name.as_str(), healthy))
+        .collect();
+    for plugin in nodes.iter().flat_map(|node| &node.plugins) {
+        let rank = ranks.entry(&plugin.name).or_insert(healthy);
+        *rank = urgency(StateBadge::new(&plugin.state).tone).min(*rank);
+    }
+    ranks
+}
+
 impl<'a> Column<'a> {
     fn new(name: &'a str, installed: &[Reach<'a>]) -> Self {
         let mut in_groups = installed.iter().filter(|reach| reach.plugin.name == name);
@@ -99,20 +108,21 @@ impl<'a> Column<'a> {
 }
 
 impl<'a> Row<'a> {
-    fn new(view: &'a StatusView, node: &'a NodeView, names: &[&str]) -> Self {
+    fn new(view: &'a StatusView, node: &'a NodeView, column_names: &[&str]) -> Self {
+        // The view lists the worst problems first.
         let worst = view
             .attention
             .iter()
-            .find(|item| item.nodes.contains(&node.id));
+            .find(|problem| problem.nodes.contains(&node.id));
         let others = node
             .plugins
             .iter()
-            .filter(|p| !names.contains(&p.name.as_str()));
+            .filter(|p| !column_names.contains(&p.name.as_str()));
         Self {
             node,
-            problem: worst.map(|item| problem_badge(item, &item.code)),
+            problem: worst.map(|problem| problem_badge(problem, &problem.code)),
             kong: kong_state(node),
-            cells: names
+            cells: column_names
                 .iter()
                 .map(|name| node.plugins.iter().find(|p| p.name == *name))
                 .collect(),
@@ -123,10 +133,12 @@ impl<'a> Row<'a> {
 
 /// The state of a node's Kong. What a silent agent last reported may no longer be true.
 pub(super) fn kong_state(node: &NodeView) -> StateBadge<'_> {
+    // The view has `last_seen` only for a silent agent.
+    let is_silent = node.last_seen.is_some();
     StateBadge::new(match KongState::parse(&node.kong_state) {
         Some(KongState::Running) if !would_restart(node) => "would not restart",
         Some(KongState::Running) if !node.ready => "not ready",
-        Some(KongState::Running) if node.last_seen.is_some() => "unknown",
+        Some(KongState::Running) if is_silent => "unknown",
         Some(KongState::Running) => "ready",
         _ if node.kong_state.is_empty() => "unknown",
         _ => &node.kong_state,

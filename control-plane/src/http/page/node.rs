@@ -1,4 +1,4 @@
-//! `/nodes/{id}`: one node with its problems, plugins, errors and events.
+//! The dashboard's page `/nodes/{id}`: one node with its problems, plugins, errors and events.
 
 use std::cmp::Reverse;
 
@@ -73,16 +73,11 @@ impl Page for Node {
             plugin_states: node.plugins.iter().map(|p| p.state.clone()).collect(),
         };
         let mut client = request.node_client();
-        let detail = self
-            .detail
-            .get(
-                key,
-                client.get(GetNodeRequest {
-                    id: node.id.clone(),
-                    with_modules: false,
-                }),
-            )
-            .await;
+        let call = client.get(GetNodeRequest {
+            id: node.id.clone(),
+            with_modules: false,
+        });
+        let detail = self.detail.get(key, call).await;
 
         let verb = if node.hold.is_some() {
             "unhold"
@@ -107,21 +102,17 @@ impl Page for Node {
             detail,
             events: events(request, &node.id),
         };
-        Ok(Content::new(
-            format!(
-                "{} {} {}",
-                StateBadge::new(&node.state).symbol,
-                node.id,
-                node.state
-            ),
-            &page,
-        ))
+        let symbol = StateBadge::new(&node.state).symbol;
+        let title = format!("{} {} {}", symbol, node.id, node.state);
+        Ok(Content::new(title, &page))
     }
 }
 
 /// What operations and people did to the node, newest first.
 fn events(request: &PageRequest, node: &str) -> Vec<Event> {
     let mut events = Vec::new();
+
+    // Changes outside of operations come from the audit log.
     let records = request.reads().audit(&AuditRequest::default()).records;
     for record in records
         .into_iter()
@@ -137,6 +128,7 @@ fn events(request: &PageRequest, node: &str) -> Vec<Event> {
         });
     }
 
+    // The others come from the running operations, and the ended ones that still have details.
     let limit = DETAILED_OPERATIONS + request.view.operations.len();
     for operation in request.reads().operation_outlines(limit, Some(node)) {
         let lines = operation_log::collect_lines(std::slice::from_ref(&operation));

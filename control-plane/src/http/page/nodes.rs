@@ -59,6 +59,8 @@ impl<'a> SelectFilter<'a> {
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let view = &*request.view;
     let query = &request.query;
+
+    // The counts by state ignore the state filter, so that they can link to the other states.
     let in_any_state = filter_nodes(view, query);
     let found = in_any_state
         .iter()
@@ -66,70 +68,54 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .filter(|node| matches_filter(&query.state, &node.state));
     let (nodes, paging) = Paging::paginate(sort_by_urgency(view, found), PAGE_SIZE, request);
 
-    let Parameters {
-        name,
-        group,
-        plugin,
-        version,
-        code,
-        ..
-    } = query;
-    let filters = [
-        ("name", name),
-        ("group", group),
-        ("plugin", plugin),
-        ("version", version),
-        ("code", code),
+    let other_filters = [
+        ("name", query.name.as_str()),
+        ("group", query.group.as_str()),
+        ("plugin", query.plugin.as_str()),
+        ("version", query.version.as_str()),
+        ("code", query.code.as_str()),
     ];
     let page = NodesPage {
         query,
-        choices: [
-            SelectFilter::new(
-                "state",
-                "State",
-                &query.state,
-                view.nodes.iter().map(|n| &n.state),
-            ),
-            SelectFilter::new("group", "Group", group, view.groups.iter().map(|g| &g.name)),
-            SelectFilter::new(
-                "plugin",
-                "Plugin",
-                plugin,
-                view.plugins.iter().map(|p| &p.name),
-            ),
-            SelectFilter::new(
-                "code",
-                "Problem",
-                code,
-                view.attention
-                    .iter()
-                    .filter(|a| !a.nodes.is_empty())
-                    .map(|a| &a.code),
-            ),
-        ],
-        counts: StateCounts::new(
-            view,
-            in_any_state.iter().copied(),
-            &filters.map(|(key, value)| (key, value.as_str())),
-        ),
-        matrix: Matrix::new(view, &nodes, plugin),
+        choices: select_filters(view, query),
+        counts: StateCounts::new(view, in_any_state.iter().copied(), &other_filters),
+        matrix: Matrix::new(view, &nodes, &query.plugin),
         paging,
     };
     Ok(Content::new("Nodes", &page))
 }
 
-/// The nodes that pass all filters but that of the state.
-fn filter_nodes<'a>(view: &'a StatusView, query: &Parameters) -> Vec<&'a NodeView> {
-    let with_code = view
+/// The drop-down lists of the search form.
+fn select_filters<'a>(view: &'a StatusView, query: &'a Parameters) -> [SelectFilter<'a>; 4] {
+    let states = view.nodes.iter().map(|node| &node.state);
+    let groups = view.groups.iter().map(|group| &group.name);
+    let plugins = view.plugins.iter().map(|plugin| &plugin.name);
+    let codes = view
         .attention
         .iter()
-        .filter(|problem| problem.code == query.code);
-    let with_code: HashSet<&String> = with_code.flat_map(|problem| &problem.nodes).collect();
-    let nodes = view.nodes.iter().filter(|node| {
-        node.id.contains(query.name.trim()) && matches_filter(&query.group, &node.group)
-    });
-    nodes
-        .filter(|node| query.code.is_empty() || with_code.contains(&node.id))
+        .filter(|problem| !problem.nodes.is_empty())
+        .map(|problem| &problem.code);
+    [
+        SelectFilter::new("state", "State", &query.state, states),
+        SelectFilter::new("group", "Group", &query.group, groups),
+        SelectFilter::new("plugin", "Plugin", &query.plugin, plugins),
+        SelectFilter::new("code", "Problem", &query.code, codes),
+    ]
+}
+
+/// The nodes that pass all filters but that of the state.
+fn filter_nodes<'a>(view: &'a StatusView, query: &Parameters) -> Vec<&'a NodeView> {
+    let nodes_with_code: HashSet<&String> = view
+        .attention
+        .iter()
+        .filter(|problem| problem.code == query.code)
+        .flat_map(|problem| &problem.nodes)
+        .collect();
+    view.nodes
+        .iter()
+        .filter(|node| node.id.contains(query.name.trim()))
+        .filter(|node| matches_filter(&query.group, &node.group))
+        .filter(|node| query.code.is_empty() || nodes_with_code.contains(&node.id))
         .filter(|node| matches_plugin_filter(node, query))
         .collect()
 }

@@ -87,9 +87,10 @@ impl Progress {
             .rev()
             .map(|(badge, count)| (badge.tone, *count))
             .collect();
-        // The bar fills from the left, so nodes that have not begun come last.
+        // The bar fills from the left: healthy nodes first, and those that have not begun last.
         shares.sort_by_key(|(tone, _)| *tone == Tone::Idle);
 
+        // `forgotten` counts the nodes whose details were dropped.
         let total: usize = steps
             .iter()
             .map(|step| step.nodes.len() + step.forgotten as usize)
@@ -181,11 +182,13 @@ pub(super) fn verified_count(step: &StepView) -> usize {
 fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
     let mut reasons = BTreeMap::<_, Vec<_>>::new();
     for wait in &operation.waiting_on {
+        let is_in_progress = wait.reason == Code::IN_PROGRESS;
         reasons
-            .entry((wait.reason == Code::IN_PROGRESS, &wait.reason))
+            .entry((is_in_progress, &wait.reason))
             .or_default()
             .push(wait);
     }
+
     let mut waits = Vec::new();
     for mut first in reasons.into_values() {
         let more = first.len().saturating_sub(MAX_NAMED_NODES);
@@ -209,6 +212,7 @@ fn buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
             .iter()
             .any(|node| node.status == NodeResult::Failed)
     });
+
     let verbs: &[&str] = match Phase::parse(&operation.phase) {
         Some(Phase::Paused) if waits_for(&[Code::CANARY_PAUSED, Code::WAVE_PAUSED]) => {
             &["promote", "abort"]
@@ -237,10 +241,12 @@ fn buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
 fn undo_button(operation: &OperationView, request: &PageRequest) -> Option<(&'static str, String)> {
     let plugin = operation.plugins.first()?;
     let history = request.reads().history(Some(&operation.group), plugin);
-    let (_, earlier) = history
-        .split_last()
-        .filter(|(newest, _)| newest.operation == operation.id)?;
-    // Only a removal takes back an install.
+    let (newest, earlier) = history.split_last()?;
+    if newest.operation != operation.id {
+        return None;
+    }
+
+    // If the plugin was absent before, there is no release to return to: offer its removal.
     let was_absent = operation.kind != OperationKind::Remove
         && earlier
             .last()

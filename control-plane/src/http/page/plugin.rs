@@ -1,4 +1,8 @@
-//! `/plugins/{name}`: a plugin in one group, with its versions, history, configurations and errors.
+//! The dashboard's page `/plugins/{name}`: a plugin in one group, with its versions, history,
+//! configurations and errors.
+//!
+//! A *release* is an uploaded version of the plugin. A *revision* is an entry in the group's
+//! history of it, such as an install, an upgrade or a removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +32,7 @@ const MAX_CHARTS: usize = 5;
 /// Most problems and releases on the page.
 const MAX_ROWS: usize = 20;
 
+/// The caches that a live page keeps between renderings.
 #[derive(Default)]
 pub(super) struct Plugin {
     /// Keyed by the id of the newest operation, because a new release comes with an operation.
@@ -41,7 +46,7 @@ struct PluginPage<'a> {
     name: &'a str,
     group: &'a str,
     groups: &'a BTreeSet<String>,
-    /// `None` after its removal.
+    /// How many nodes run the plugin; `None` after its removal.
     installed: Option<Reach<'a>>,
     buttons: Buttons,
     problems: Option<Attention<'a>>,
@@ -96,13 +101,14 @@ impl<'a> PluginInGroup<'a> {
         let requested_group = &request.query.group;
         let mut history = request.reads().history(None, name);
         let mut operations = request.reads().operation_outlines(usize::MAX, None);
-        operations.retain(|o| o.plugins.contains(name));
+        operations.retain(|operation| operation.plugins.contains(name));
         let installed = || request.view.plugins.iter().filter(|p| p.name == *name);
 
-        let known_groups = installed()
-            .map(|p| &p.group)
-            .chain(history.iter().map(|r| &r.group));
-        let mut known_groups = known_groups.chain(operations.iter().map(|o| &o.group));
+        // Groups that still have the plugin come before those that only had it.
+        let mut known_groups = installed()
+            .map(|plugin| &plugin.group)
+            .chain(history.iter().map(|revision| &revision.group))
+            .chain(operations.iter().map(|operation| &operation.group));
         let groups = known_groups.clone().cloned().collect();
         let Some(group) = known_groups
             .find(|group| requested_group.is_empty() || *group == requested_group)
@@ -134,16 +140,19 @@ impl Page for Plugin {
         let subject = PluginInGroup::from_request(request)?;
         let name = request.name.as_str();
         let group = subject.group.as_str();
-        let running = request
-            .running_operations()
-            .find(|o| o.group == group && o.plugins.contains(&request.name));
+        let running = request.running_operations().find(|operation| {
+            operation.group == group && operation.plugins.contains(&request.name)
+        });
         let may_change = request.viewer.may_change(group) && running.is_none();
 
-        let newest = subject.operations.first().map(|o| o.id.clone());
+        let newest_operation = subject
+            .operations
+            .first()
+            .map(|operation| operation.id.clone());
         let mut client = request.plugin_client();
         let (releases, configs) = tokio::join!(
             self.releases.get(
-                newest,
+                newest_operation,
                 client.releases(ReleasesRequest { name: name.into() })
             ),
             self.configs.read(request, group, running.is_some()),
@@ -155,7 +164,7 @@ impl Page for Plugin {
             groups: &subject.groups,
             installed: Reach::all(&request.view.plugins, &request.view.nodes)
                 .into_iter()
-                .find(|r| r.plugin.name == name && r.plugin.group == group),
+                .find(|reach| reach.plugin.name == name && reach.plugin.group == group),
             buttons: if may_change {
                 buttons(name, &subject)
             } else {
@@ -168,7 +177,7 @@ impl Page for Plugin {
                 .operations
                 .iter()
                 .take(MAX_CHARTS)
-                .map(|o| Chart::new(o, request))
+                .map(|operation| Chart::new(operation, request))
                 .collect(),
             configs,
             history: history_rows(name, &subject, may_change),
@@ -263,6 +272,7 @@ fn problems<'a>(request: &'a PageRequest, group: &str) -> Option<Attention<'a>> 
         .attention
         .iter()
         .filter(|problem| problem.subject == request.name)
+        // A problem names no group, so its first node decides.
         .filter(|problem| problem.nodes.first().is_none_or(is_in_group))
         .take(MAX_ROWS)
         .collect();

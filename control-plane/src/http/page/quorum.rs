@@ -72,7 +72,8 @@ impl<'a> Quorum<'a> {
                     text: "quorum, members unreachable",
                 },
                 format!(
-                    "Member {leader} leads and cannot reach member {}; a change needs {majority} of {}.",
+                    "Member {leader} leads and cannot reach member {}; a change needs {majority} \
+                     of {}.",
                     unreachable.join(", "),
                     plural::count(voters.count(), "voting member")
                 ),

@@ -50,6 +50,7 @@ pub(in crate::http) struct PageRequest {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Parameters {
+    /// Set to get the page as a stream of updates.
     pub live: Option<String>,
     pub page: String,
     pub name: String,
@@ -60,9 +61,13 @@ pub(super) struct Parameters {
     pub code: String,
     pub node: String,
     pub operation: String,
+    /// A part of an audit record's author.
     pub who: String,
+    /// `people` hides the audit records of machines; `all` shows them.
     pub by: String,
+    /// The digest of the older release in a diff.
     pub from: String,
+    /// The digest of the newer release in a diff, or the revision that an undo returns to.
     pub to: String,
 }
 
@@ -102,7 +107,8 @@ type Connection = InterceptedService<Routes, Credentials>;
 macro_rules! clients {
     ($($name:ident: $client:ident),+) => { $(
         pub(super) fn $name(&self) -> $client<Connection> {
-            $client::with_interceptor(self.shared.state.grpc.clone(), self.viewer.credentials.clone())
+            let credentials = self.viewer.credentials.clone();
+            $client::with_interceptor(self.shared.state.grpc.clone(), credentials)
                 .max_decoding_message_size(MAX_MESSAGE)
         }
     )+ };
@@ -126,20 +132,21 @@ impl PageRequest {
         self.view
             .operations
             .iter()
-            .filter(|o| o.finished_at.is_none())
+            .filter(|operation| operation.finished_at.is_none())
     }
 
     /// The newest operations that have ended, without their nodes.
     pub(super) fn ended_operations(&self, limit: usize) -> Vec<OperationView> {
-        let mut ended = self
-            .shared
-            .state
-            .reads
-            .operation_outlines(limit.saturating_add(self.view.operations.len()), None);
+        // The outlines include the running operations, so ask for that many more.
+        let limit_with_running = limit.saturating_add(self.view.operations.len());
+        let mut ended = self.reads().operation_outlines(limit_with_running, None);
         // The view and the state are read at different moments, so an operation may have ended in
         // only one of them.
-        ended.retain(|o| {
-            o.finished_at.is_some() && self.running_operations().all(|running| running.id != o.id)
+        ended.retain(|operation| {
+            operation.finished_at.is_some()
+                && self
+                    .running_operations()
+                    .all(|running| running.id != operation.id)
         });
         ended.truncate(limit);
         ended

@@ -124,6 +124,7 @@ pub(super) fn operation_title(operation: &OperationView) -> String {
     .to_owned()
 }
 
+// The colour and the symbol of a tile.
 const GOOD: (Tone, &str) = (Tone::Good, "✔");
 const WARN: (Tone, &str) = (Tone::Warn, "▲");
 const BAD: (Tone, &str) = (Tone::Bad, "✖");
@@ -154,17 +155,8 @@ fn members_tile(view: &StatusView) -> Tile {
     }
 }
 
-fn nodes_tile(view: &StatusView) -> Tile {
-    let count = |state: &NodeState| view.nodes.iter().filter(|n| n.state == *state).count();
-    let live = count(&NodeState::Live);
-    let value = format!("{live}/{}", view.nodes.len());
-
-    let would_not_restart = view.nodes.iter().filter(|n| !would_restart(n)).count();
-    let errors = view.attention.iter().filter(|problem| problem.is_error());
-    let nodes_with_errors = errors
-        .flat_map(|problem| &problem.nodes)
-        .collect::<BTreeSet<_>>()
-        .len();
+/// Short phrases about the nodes that are not healthy, such as `2 lost`.
+fn describe_unhealthy_nodes(view: &StatusView, nodes_with_errors: usize) -> Vec<String> {
     let states = badge::count(
         view.nodes
             .iter()
@@ -180,21 +172,40 @@ fn nodes_tile(view: &StatusView) -> Tile {
         .iter()
         .map(|(state, count)| format!("{count} {}", describe_state(state.text)))
         .collect();
+
+    let would_not_restart = view.nodes.iter().filter(|n| !would_restart(n)).count();
     if would_not_restart > 0 {
         remarks.push(format!("{would_not_restart} would not restart"));
-    } else if nodes_with_errors > count(&NodeState::Lost) {
+    } else if nodes_with_errors > count_nodes(view, &NodeState::Lost) {
+        // Lost nodes are among those with errors, but have their remark already.
         remarks.push(format!("{nodes_with_errors} with errors"));
     }
+    remarks
+}
+
+fn count_nodes(view: &StatusView, state: &NodeState) -> usize {
+    view.nodes.iter().filter(|n| n.state == *state).count()
+}
+
+fn nodes_tile(view: &StatusView) -> Tile {
+    let live = count_nodes(view, &NodeState::Live);
+    let value = format!("{live}/{}", view.nodes.len());
+
+    let errors = view.attention.iter().filter(|problem| problem.is_error());
+    let nodes_with_errors = errors
+        .flat_map(|problem| &problem.nodes)
+        .collect::<BTreeSet<_>>()
+        .len();
+    let remarks = describe_unhealthy_nodes(view, nodes_with_errors);
 
     let (note, (tone, symbol)) = if view.nodes.is_empty() {
         ("none registered yet".into(), IDLE)
     } else if remarks.is_empty() {
         ("all live".into(), GOOD)
+    } else if nodes_with_errors > 0 {
+        (remarks.join(", "), BAD)
     } else {
-        (
-            remarks.join(", "),
-            if nodes_with_errors > 0 { BAD } else { WARN },
-        )
+        (remarks.join(", "), WARN)
     };
     Tile {
         label: "Nodes",
@@ -215,16 +226,17 @@ fn plugins_tile(view: &StatusView) -> Tile {
         .iter()
         .filter(|reach| reach.is_missing_somewhere())
         .count();
+
     let (note, (tone, symbol)) = if view.plugins.is_empty() {
         ("none installed".into(), IDLE)
-    } else if incomplete == 0 && !changing.is_empty() {
-        (format!("{} being changed", changing.len()), BUSY)
-    } else if incomplete == 0 && !settled.iter().all(Reach::is_running_everywhere) {
-        ("unknown on nodes that do not report".into(), IDLE)
-    } else if incomplete == 0 {
-        ("loaded on all their nodes".into(), GOOD)
-    } else {
+    } else if incomplete > 0 {
         (format!("{incomplete} not loaded on every node"), WARN)
+    } else if !changing.is_empty() {
+        (format!("{} being changed", changing.len()), BUSY)
+    } else if !settled.iter().all(Reach::is_running_everywhere) {
+        ("unknown on nodes that do not report".into(), IDLE)
+    } else {
+        ("loaded on all their nodes".into(), GOOD)
     };
     Tile {
         label: "Plugins",
@@ -238,13 +250,11 @@ fn plugins_tile(view: &StatusView) -> Tile {
 
 fn operations_tile(view: &StatusView) -> Tile {
     let value = running(view).count().to_string();
+    let is_any_interrupted = running(view)
+        .any(|operation| operation.phase == Phase::RollingBack || operation.phase == Phase::Paused);
     let (note, (tone, symbol)) = match running(view).next() {
         None => ("none running".into(), IDLE),
-        Some(first)
-            if running(view).any(|o| o.phase == Phase::RollingBack || o.phase == Phase::Paused) =>
-        {
-            (operation_title(first), WARN)
-        }
+        Some(first) if is_any_interrupted => (operation_title(first), WARN),
         Some(first) => (operation_title(first), BUSY),
     };
     Tile {

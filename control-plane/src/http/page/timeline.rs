@@ -1,4 +1,8 @@
-//! `/operations/{id}`: the waves and nodes of an operation on an axis of time, and its log.
+//! The dashboard's page `/operations/{id}`: an operation's steps and nodes on a time axis, and its
+//! log.
+//!
+//! Nodes change in batches, and each such *wave* is a step. A node that blocks the current step
+//! gets a link to *excuse* it, which lets the operation continue without that node.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -122,6 +126,7 @@ fn diff_link(operation: &OperationView, request: &PageRequest) -> Option<String>
         .position(|revision| revision.operation == operation.id);
     let previous = match position {
         Some(index) => history[..index].last()?,
+        // A running operation has no revision yet.
         None if operation.finished_at.is_none() => history.last()?,
         // A release whose rollout failed leaves the catalogue, so it has no differences to show.
         None => return None,
@@ -136,19 +141,22 @@ fn diff_link(operation: &OperationView, request: &PageRequest) -> Option<String>
 
 /// The phase of all waves of a step together.
 fn combined_phase(operation: &OperationView, kind: StepKind) -> StateBadge<'_> {
-    let is_mixed = |last: &StepView| {
-        operation
-            .steps_of(kind)
-            .any(|wave| wave.phase != last.phase)
+    let Some(last_wave) = operation.steps_of(kind).last() else {
+        return StateBadge::new(StepPhase::Skipped.as_str());
     };
-    StateBadge::new(match operation.steps_of(kind).last() {
-        None => StepPhase::Skipped.as_str(),
-        Some(last) if last.phase == StepPhase::Pending && is_mixed(last) => {
-            StepPhase::Running.as_str()
-        }
-        Some(last) if last.phase == StepPhase::Skipped && is_mixed(last) => Phase::Aborted.as_str(),
-        Some(last) => &last.phase,
-    })
+    let is_mixed = operation
+        .steps_of(kind)
+        .any(|wave| wave.phase != last_wave.phase);
+
+    if is_mixed && last_wave.phase == StepPhase::Pending {
+        // Earlier waves have begun, and the last one is still to come.
+        StateBadge::new(StepPhase::Running.as_str())
+    } else if is_mixed && last_wave.phase == StepPhase::Skipped {
+        // Earlier waves have begun, but the last one never will.
+        StateBadge::new(Phase::Aborted.as_str())
+    } else {
+        StateBadge::new(&last_wave.phase)
+    }
 }
 
 #[derive(Debug, Template)]
@@ -192,7 +200,8 @@ impl<'a> Timeline<'a> {
         let stuck_nodes: BTreeSet<&String> = stuck_nodes.map(|wait| &wait.node).collect();
 
         let steps = operation.steps.iter().map(|step| {
-            let is_current = current_step(operation).is_some_and(|open| std::ptr::eq(open, step));
+            let is_current =
+                current_step(operation).is_some_and(|current| std::ptr::eq(current, step));
             StepRow::new(step, &axis, node_filter, |node| {
                 let can_excuse = may_change && is_current && is_blocking(node, &stuck_nodes);
                 can_excuse.then(|| excuse_link(operation, &node.node))
@@ -235,6 +244,7 @@ fn step_badge(step: &StepView) -> StateBadge<'_> {
 }
 
 impl<'a> StepRow<'a> {
+    /// `excuse` returns the link that excuses a node, if the node should have one.
     fn new(
         step: &'a StepView,
         axis: &Range<u64>,
@@ -270,6 +280,10 @@ impl<'a> StepRow<'a> {
             })
             .collect();
 
+        let needs_attention = nodes
+            .iter()
+            .any(|row| row.badge.tone == Tone::Bad || row.excuse.is_some());
+        let has_filtered_node = !node_filter.is_empty() && !nodes.is_empty();
         let phase = step_badge(step);
         Self {
             step,
@@ -281,10 +295,7 @@ impl<'a> StepRow<'a> {
                 millis(&step.finished_at),
             ),
             others: badge::count(others.into_iter().map(|(_, node)| node.status.as_str())),
-            open: step.phase == StepPhase::Running
-                || nodes.iter().any(|row| {
-                    row.badge.tone == Tone::Bad || row.excuse.is_some() || !node_filter.is_empty()
-                }),
+            open: step.phase == StepPhase::Running || needs_attention || has_filtered_node,
             nodes,
         }
     }

@@ -43,12 +43,15 @@ impl Serialize for MessageJson<'_> {
 
         let mut object = serializer.serialize_map(None)?;
         for field in descriptor.fields() {
-            match message.has_field(&field) {
-                false if is_omitted_when_empty(&field) => {}
-                false if field.supports_presence() => object.serialize_entry(field.name(), &())?,
-                _ => {
-                    object.serialize_entry(field.name(), &ValueJson(&message.get_field(&field)))?
-                }
+            let is_absent = !message.has_field(&field);
+            if is_absent && is_omitted_when_empty(&field) {
+                continue;
+            }
+            if is_absent && field.supports_presence() {
+                // The unit value becomes `null`.
+                object.serialize_entry(field.name(), &())?;
+            } else {
+                object.serialize_entry(field.name(), &ValueJson(&message.get_field(&field)))?;
             }
         }
         object.end()

@@ -35,6 +35,7 @@ pub enum Output {
     Bytes(FieldDescriptor),
 }
 
+/// The methods that have a row in the access table. Any other method gets no route.
 pub fn all() -> Vec<Method> {
     let mut methods = Vec::new();
     for service in POOL

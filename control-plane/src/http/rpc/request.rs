@@ -1,4 +1,4 @@
-//! Turns the body and query of a request into the messages of a call.
+//! Turns the body and query of a REST request into the messages of a gRPC call.
 //!
 //! The body is JSON: one message, or an array for a client's stream. A method that takes a file
 //! also accepts the raw file as the body, with its other fields in the query.
@@ -23,6 +23,7 @@ use crate::http::openapi::HINT;
 /// Most messages of a client's stream. The largest artifact has a hundred chunks of the usual size.
 const MAX_MESSAGES: usize = 1 << 16;
 
+/// Reads the messages for `method` from a body of at most `limit` bytes.
 pub(super) async fn read(
     method: &Method,
     request: Request,
@@ -75,19 +76,20 @@ fn parse_query(method: &Method, uri: &Uri) -> Result<Vec<(FieldDescriptor, Strin
     let Query(pairs) =
         Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|e| invalid(e.body_text()))?;
     let fields = method.query_fields();
-    pairs
-        .into_iter()
-        .map(
-            |(name, text)| match fields.iter().find(|field| field.name() == name) {
-                Some(field) => Ok((field.clone(), text)),
-                None => Err(invalid(format!(
-                    "this method has no query parameter {name:?}"
-                ))),
-            },
-        )
-        .collect()
+
+    let mut values = Vec::new();
+    for (name, text) in pairs {
+        let Some(field) = fields.iter().find(|field| field.name() == name) else {
+            return Err(invalid(format!(
+                "this method has no query parameter {name:?}"
+            )));
+        };
+        values.push((field.clone(), text));
+    }
+    Ok(values)
 }
 
+/// The `Content-Type` in lower case and without parameters; empty if there is none.
 fn media_type(headers: &HeaderMap) -> String {
     let content_type = headers
         .get(header::CONTENT_TYPE)
@@ -113,6 +115,7 @@ async fn parse_json(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>,
         } else {
             DynamicMessage::deserialize(input.clone(), &mut json).map(|message| vec![message])
         };
+        // Nothing may follow the JSON value.
         let complete = messages.and_then(|messages| json.end().map(|()| messages));
         complete.map_err(|e| invalid(format!("the body is not a valid {}: {e}", input.name())))
     });
@@ -121,6 +124,7 @@ async fn parse_json(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>,
         .map_err(|e| Fault::new(Code::INTERNAL, format!("reading the body failed: {e}")))?
 }
 
+/// Deserializes a JSON array of at most [`MAX_MESSAGES`] messages of this type.
 struct MessageArray(MessageDescriptor);
 
 impl<'de> Visitor<'de> for MessageArray {

@@ -1,4 +1,4 @@
-//! Turns the messages that answer a call into the body of a response.
+//! Turns the messages that answer a gRPC call into the body of a REST response.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;

@@ -1,5 +1,8 @@
-//! The thread that writes full halves of the journal to sled, one after the other. A single thread
-//! handles all of them, because each new thread would allocate all of its memory again.
+//! The thread that copies the Raft log's journal into sled.
+//!
+//! The journal's file has two halves. When one is full, this thread writes its changes to sled,
+//! while new records go to the other. A single thread handles all halves, because each new thread
+//! would allocate all of its memory again.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -88,8 +91,13 @@ impl Drop for Checkpointer {
         // The journal still has everything that sled did not store. Wait anyway: the next one to
         // open the store needs it released.
         if let Err(error) = self.wait_until_idle() {
-            tracing::error!(%error, "cannot write the journal to sled; its records stay in the journal");
+            tracing::error!(
+                %error,
+                "cannot write the journal to sled; its records stay in the journal"
+            );
         }
+
+        // Closing the channel ends the thread's loop.
         let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);
         inner.halves = None;
         if inner

@@ -3,6 +3,16 @@
 //! A cluster creates its own authority, or uses one that the operator provides. At a rotation, the
 //! former authority *cross-signs* the new one, so that clients which trust only a former authority
 //! still accept new certificates.
+//!
+//! After two rotations, from authority A to B to C, a member presents this chain:
+//!
+//! ```text
+//! member signed by C, C signed by B, B signed by A, A, B, C
+//!                     |------ Authority::cross -------|
+//! ```
+//!
+//! The cross-signatures lead a client back to the authority that it trusts, its *anchor*. The
+//! self-signed A, B and C are for clients that know only their anchor's hash, from a token.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -18,6 +28,7 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
+use x509_parser::certificate::X509Certificate;
 
 use super::signer::Signer;
 use super::{invalid, parse, parse_pem, validity, verify};
@@ -38,17 +49,17 @@ pub const MEMBER_DNS_NAME: &str = "member.kctl.internal";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
-    /// PEM.
+    /// This authority's certificate as PEM, followed by those up to its root, if any.
     pub certificate: String,
     /// The cross-signing chain as PEM; empty for the first authority. It has, in this order: this
     /// authority signed by its predecessor, the predecessor's own `cross`, and the predecessor's
-    /// certificate. With it, clients accept this authority if they know a former one, or only its
-    /// hash.
+    /// certificate. The module's header has an example.
     pub cross: String,
-    /// PEM.
+    /// The private key as PEM.
     pub key: String,
 }
 
+/// Hides the key.
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Authority")
@@ -82,10 +93,12 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(invalid)?.pem();
+
         let cross = match predecessor {
             Some(predecessor) => {
                 predecessor.check_can_cross_sign()?;
-                predecessor.signer()?.certify(params, &key)? + &predecessor.chain_for_successor()
+                let cross_signature = predecessor.signer()?.certify(params, &key)?;
+                cross_signature + &predecessor.chain_for_successor()
             }
             None => String::new(),
         };
@@ -96,21 +109,21 @@ impl Authority {
         })
     }
 
-    /// The end of a successor's [`Self::cross`], limited to [`MAX_PREDECESSORS`] authorities.
+    /// This authority's [`Self::cross`] and certificate, with which a successor's `cross` ends.
+    /// The oldest authority is dropped if the successor would exceed [`MAX_PREDECESSORS`].
     fn chain_for_successor(&self) -> String {
-        let mut blocks: Vec<&str> = self
+        let mut certificates: Vec<&str> = self
             .cross
             .split_inclusive("-----END CERTIFICATE-----\n")
             .collect();
-        if blocks.len() >= 2 * MAX_PREDECESSORS {
-            // The two certificates that lead to the oldest authority are in the middle.
-            blocks.drain(MAX_PREDECESSORS - 1..=blocks.len() - MAX_PREDECESSORS);
+
+        // Each rotation adds a certificate at both ends, so the oldest ones are in the middle.
+        if certificates.len() >= 2 * MAX_PREDECESSORS {
+            // This authority itself takes one of the successor's places.
+            let kept_at_each_end = MAX_PREDECESSORS - 1;
+            certificates.drain(kept_at_each_end..certificates.len() - kept_at_each_end);
         }
-        format!(
-            "{}{}\n",
-            blocks.concat(),
-            self.certificate.replace('\r', "").trim()
-        )
+        certificates.concat() + &normalize_pem(&self.certificate)
     }
 
     /// Validates an authority that the operator provides. `certificate` is its own, followed by
@@ -119,9 +132,8 @@ impl Authority {
     /// # Errors
     /// `CERTIFICATE_INVALID`, with the reason.
     pub fn from_pem(certificate: &str, key: String) -> Result<Self, Fault> {
-        let certificate = format!("{}\n", certificate.replace('\r', "").trim());
         let authority = Self {
-            certificate,
+            certificate: normalize_pem(certificate),
             cross: String::new(),
             key,
         };
@@ -134,8 +146,13 @@ impl Authority {
         let test_chain = authority.issue_test_chain(&[])?;
         for anchor in parse_pem(&authority.certificate)? {
             verify::chain(&test_chain, anchor).map_err(|error| {
-                invalid(format!("clients would reject the certificates of this authority: {error}"))
-                    .hint("list its certificate first, then those up to the root; or use another authority")
+                invalid(format!(
+                    "clients would reject the certificates of this authority: {error}"
+                ))
+                .hint(
+                    "list its certificate first, then those up to the root; or use another \
+                     authority",
+                )
             })?;
         }
         Ok(authority)
@@ -151,47 +168,50 @@ impl Authority {
             .pop()
             .ok_or_else(no_certificate)?;
         verify::chain(&next.issue_test_chain(&[])?, root).map_err(|_| {
-            invalid("clients of the present authority would reject the new one: their files end with different roots")
-                .hint("add the common root to the file; or lock out absent nodes and all logins with --force")
+            invalid(
+                "clients of the present authority would reject the new one: their files end \
+                 with different roots",
+            )
+            .hint(
+                "add the common root to the file; or lock out absent nodes and all logins \
+                 with --force",
+            )
         })
     }
 
-    /// Checks that this authority may certify the ones that the cluster creates.
+    /// Checks that no certificate from this authority up to its root restricts the authorities
+    /// that the cluster would put below it.
     fn check_can_cross_sign(&self) -> Result<(), Fault> {
         for (depth, certificate) in parse_pem(&self.certificate)?.iter().enumerate() {
             let certificate = parse(certificate)?;
-            let length = certificate
-                .basic_constraints()
-                .ok()
-                .flatten()
-                .and_then(|c| c.value.path_len_constraint);
-            let limit = match length {
-                Some(length) if (length as usize) < depth + MAX_PREDECESSORS => {
-                    format!("a path length of {length}")
-                }
-                _ if certificate.name_constraints().is_ok_and(|c| c.is_some()) => {
-                    "name constraints".into()
-                }
-                _ => continue,
+            // `depth` authorities are below this certificate already, and each rotation adds one.
+            let needed_path_length = depth + MAX_PREDECESSORS;
+            let limit = if let Some(length) = max_path_length(&certificate)
+                && (length as usize) < needed_path_length
+            {
+                format!("a path length of {length}")
+            } else if has_name_constraints(&certificate) {
+                "name constraints".to_owned()
+            } else {
+                continue;
             };
+
             let message = format!(
                 "{} has {limit}, so clients would reject its successors",
                 certificate.subject()
             );
             return Err(invalid(message).hint(
-                "bring your next authority: kctl cluster ca rotate --ca-file FILE --ca-key-file FILE",
+                "bring your next authority: kctl cluster ca rotate --ca-file FILE --ca-key-file \
+                 FILE",
             ));
         }
         Ok(())
     }
 
     fn signer(&self) -> Result<Signer, Fault> {
-        Signer::new(
-            parse_pem(&self.certificate)?
-                .first()
-                .ok_or_else(no_certificate)?,
-            &self.key,
-        )
+        let chain = parse_pem(&self.certificate)?;
+        let own_certificate = chain.first().ok_or_else(no_certificate)?;
+        Signer::new(own_certificate, &self.key)
     }
 
     /// Issues a member's certificate whose key is thrown away, to see whether clients would accept
@@ -209,9 +229,9 @@ impl Authority {
     /// The hosts that the name constraints of this authority permit.
     fn permitted_hosts<'a>(&self, mut hosts: Vec<&'a str>) -> Result<Vec<&'a str>, Fault> {
         let mut anchors = parse_pem(&self.certificate)?;
-        anchors.retain(|anchor| {
-            parse(anchor).is_ok_and(|a| a.name_constraints().is_ok_and(|c| c.is_some()))
-        });
+        anchors.retain(|anchor| parse(anchor).is_ok_and(|anchor| has_name_constraints(&anchor)));
+
+        // Rather than interpreting the constraints, verify a test certificate for each host.
         for anchor in anchors {
             let is_accepted =
                 |test_chain: Vec<_>| verify::chain(&test_chain, anchor.clone()).is_ok();
@@ -236,18 +256,17 @@ impl Authority {
         let request =
             CertificateSigningRequestParams::from_der(&request.into()).map_err(invalid)?;
         let hosts = match holder.subject {
-            Subject::Member(_) => self.permitted_hosts(
-                hosts
-                    .iter()
-                    .map(String::as_str)
-                    .chain([MEMBER_DNS_NAME])
-                    .collect(),
-            )?,
+            Subject::Member(_) => {
+                let mut hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
+                hosts.push(MEMBER_DNS_NAME);
+                self.permitted_hosts(hosts)?
+            }
             Subject::Node(_) => Vec::new(),
         };
         self.certify(holder, &request.public_key, &hosts, lifetime)
     }
 
+    /// Signs a certificate for `key`, and returns the whole chain that its holder presents.
     fn certify(
         &self,
         holder: &Holder,
@@ -281,6 +300,21 @@ impl Authority {
 
         Ok(self.signer()?.certify(params, key)? + &self.cross + &self.certificate)
     }
+}
+
+/// Gives PEM text Unix line endings and one final newline, so that it can be concatenated.
+fn normalize_pem(pem: &str) -> String {
+    format!("{}\n", pem.replace('\r', "").trim())
+}
+
+/// How many authorities a chain may have below this certificate; `None` without a limit.
+fn max_path_length(certificate: &X509Certificate<'_>) -> Option<u32> {
+    let constraints = certificate.basic_constraints().ok().flatten()?;
+    constraints.value.path_len_constraint
+}
+
+fn has_name_constraints(certificate: &X509Certificate<'_>) -> bool {
+    matches!(certificate.name_constraints(), Ok(Some(_)))
 }
 
 fn no_certificate() -> Fault {
@@ -339,6 +373,7 @@ mod tests {
     async fn clients_of_the_last_authorities_accept_the_newest_by_certificate_and_by_pin() {
         // Newest first.
         let mut authorities = vec![Authority::new(None).unwrap()];
+        // Rotate until the oldest authorities have dropped out of the chain.
         for _ in 0..MAX_PREDECESSORS + 2 {
             authorities.insert(0, Authority::new(authorities.first()).unwrap());
             let (key, request) = new_key().unwrap();
@@ -356,6 +391,7 @@ mod tests {
                 ..Material::default()
             })
             .unwrap();
+
             for (age, Authority { certificate, .. }) in authorities.iter().enumerate() {
                 let trusting = Material {
                     trusted: certificate.clone(),

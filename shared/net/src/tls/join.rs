@@ -47,7 +47,8 @@ pub fn join_token(configured: Option<&str>) -> Result<Option<Token>, Fault> {
 }
 
 /// Makes a key and asks the members that the token names for its certificate, until one answers.
-/// `hosts`: names and addresses of a member. `nonce`: that of an agent.
+/// A member passes its names and addresses as `hosts`. An agent passes the `nonce` that identifies
+/// its installation.
 ///
 /// # Errors
 /// Why the control plane refuses the token.
@@ -72,11 +73,13 @@ pub async fn request_certificate(
         nonce,
     };
 
+    // Ask the members in turn, but go straight to the leader when a follower names it.
     let mut members = token.members.iter().cycle();
     let mut leader = None;
     let mut logged_failures = std::collections::BTreeSet::new();
     loop {
         let Some(url) = leader.take().or_else(|| members.next().cloned()) else {
+            // The cycle is empty: only tokens for joining name members.
             return Err(Fault::new(
                 Code::TOKEN_WRONG_PURPOSE,
                 "the token does not let a machine join",
@@ -108,12 +111,7 @@ pub async fn request_certificate(
                     ..Material::default()
                 });
             }
-            Err(fault)
-                if matches!(
-                    fault.code,
-                    Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE
-                ) =>
-            {
+            Err(fault) if is_temporary(&fault) => {
                 if leader.is_none() {
                     // Once for each member and cause, because the members may be down for hours.
                     if logged_failures.insert((url.clone(), fault.code.to_string())) {
@@ -125,4 +123,12 @@ pub async fn request_certificate(
             Err(fault) => return Err(fault),
         }
     }
+}
+
+/// Whether another member, or a later attempt, may succeed.
+fn is_temporary(fault: &Fault) -> bool {
+    matches!(
+        fault.code,
+        Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE
+    )
 }

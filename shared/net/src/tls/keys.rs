@@ -31,9 +31,10 @@ use crate::network::Io;
 pub struct Keys {
     loaded: Arc<RwLock<Arc<LoadedKeys>>>,
     /// Why the latest renewal failed.
-    failure: Arc<RwLock<Option<String>>>,
+    renewal_failure: Arc<RwLock<Option<String>>>,
 }
 
+/// A [`Material`] and everything that is derived from it.
 struct LoadedKeys {
     material: Material,
     client: ClientConfig,
@@ -47,10 +48,21 @@ struct LoadedKeys {
     authority: Option<Validity>,
 }
 
+/// Hides the key.
 impl fmt::Debug for LoadedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Held")
     }
+}
+
+/// The cryptography for outgoing connections. Given the choice, rustls takes P-384, which costs
+/// more than all the rest of a connection. Members accept it from others.
+fn with_only_x25519(provider: &CryptoProvider) -> Arc<CryptoProvider> {
+    let mut provider = provider.clone();
+    provider
+        .kx_groups
+        .retain(|group| group.name() == rustls::NamedGroup::X25519);
+    Arc::new(provider)
 }
 
 impl LoadedKeys {
@@ -64,18 +76,13 @@ impl LoadedKeys {
         }
         let roots = Arc::new(roots);
 
+        // The configuration for outgoing connections.
         let verifier = verify::MemberVerifier {
             roots: roots.clone(),
             pins: material.pins.clone(),
             algorithms,
         };
-        // Given the choice, rustls takes P-384, which costs more than all the rest of a connection.
-        // Members accept it from others.
-        let mut client_provider = CryptoProvider::clone(&provider);
-        client_provider
-            .kx_groups
-            .retain(|group| group.name() == rustls::NamedGroup::X25519);
-        let client = ClientConfig::builder_with_provider(Arc::new(client_provider))
+        let client = ClientConfig::builder_with_provider(with_only_x25519(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(invalid)?
             .dangerous()
@@ -100,6 +107,8 @@ impl LoadedKeys {
             .with_client_auth_cert(chain.clone(), key()?)
             .map_err(invalid)?;
 
+        // The configuration for incoming connections. The handshake only checks that a client owns
+        // its key; `client_verifier` checks the certificate afterwards.
         let verifier = verify::KeyOwnershipVerifier {
             hints: roots.subjects(),
             algorithms,
@@ -118,12 +127,8 @@ impl LoadedKeys {
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
             .build()
             .ok();
-        let validity = chain
-            .first()
-            .map(parse)
-            .transpose()?
-            .as_ref()
-            .map(validity::of);
+        let own_certificate = chain.first().map(parse).transpose()?;
+        let validity = own_certificate.as_ref().map(validity::of);
         let authority = validity::of_authorities(&chain, &parse_pem(&material.trusted)?);
         Ok(Self {
             material,
@@ -142,7 +147,7 @@ impl Keys {
     pub fn new(material: Material) -> Result<Self, Fault> {
         Ok(Self {
             loaded: Arc::new(RwLock::new(Arc::new(LoadedKeys::new(material)?))),
-            failure: Arc::default(),
+            renewal_failure: Arc::default(),
         })
     }
 
@@ -182,14 +187,16 @@ impl Keys {
 
     /// Remembers how an attempt to renew this process's certificate ended, for [`Self::report`].
     pub fn record_renewal<T>(&self, outcome: &Result<T, Fault>) {
-        *self.failure.write().unwrap_or_else(PoisonError::into_inner) =
-            outcome.as_ref().err().map(Fault::to_string);
+        *self
+            .renewal_failure
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = outcome.as_ref().err().map(Fault::to_string);
     }
 
     /// The state of this process's certificate; `None` without one.
     pub fn report(&self) -> Option<CertificateReport> {
         let failure = self
-            .failure
+            .renewal_failure
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
@@ -207,7 +214,8 @@ impl Keys {
 
     /// Whom this process's certificate identifies.
     pub fn holder(&self) -> Option<Holder> {
-        parse_holder(parse_pem(&self.loaded().material.chain).ok()?.first()?).ok()
+        let chain = parse_pem(&self.loaded().material.chain).ok()?;
+        parse_holder(chain.first()?).ok()
     }
 
     /// See [`Material::always`].
@@ -241,6 +249,7 @@ impl Keys {
     /// The source of the error is a [`Fault`]: `CERTIFICATE_EXPIRED`, `CERTIFICATE_NOT_YET_VALID`,
     /// `CERTIFICATE_FOREIGN`, `NOT_ENCRYPTED`, …
     pub async fn connect(&self, host: &str, io: Io, alpn: Alpn) -> io::Result<Io> {
+        // A URL has an IPv6 address in brackets; a certificate does not.
         let host = host
             .strip_prefix('[')
             .and_then(|h| h.strip_suffix(']'))
@@ -274,6 +283,7 @@ impl Keys {
             .accept(io)
             .await;
         let stream = stream.map_err(|e| with_explanation(e, explain_client_alert))?;
+
         let (_, session) = stream.get_ref();
         let certificate = session.peer_certificates().map(|chain| {
             CertificateStatus::verify(chain, loaded.client_verifier.as_deref())

@@ -37,6 +37,7 @@ pub enum CertificateStatus {
 }
 
 impl CertificateStatus {
+    /// Verifies a client's chain. Returns `Valid` or `Expired`, and any other problem as an error.
     /// `verifier` is `None` if no authority is trusted.
     pub(super) fn verify(
         chain: &[CertificateDer<'_>],
@@ -61,15 +62,21 @@ impl CertificateStatus {
             return Ok(Self::Valid(shown));
         };
         let fault = explain_rejection(&error, &subject);
-        let at = validity::of(&parse(leaf)?).until;
-        if at >= Timestamp::now() {
+        let valid_until = validity::of(&parse(leaf)?).until;
+        if valid_until >= Timestamp::now() {
+            // The certificate has not expired, so something else is wrong with it.
             return Err(fault);
         }
 
         // The verifier checks the dates before the signature. Check again at the last valid moment.
-        let last_moment = UnixTime::since_unix_epoch(std::time::Duration::from_millis(at.0));
+        let last_moment =
+            UnixTime::since_unix_epoch(std::time::Duration::from_millis(valid_until.0));
         verify_at(last_moment).map_err(|error| explain_rejection(&error, &subject))?;
-        Ok(Self::Expired { shown, at, fault })
+        Ok(Self::Expired {
+            shown,
+            at: valid_until,
+            fault,
+        })
     }
 
     /// The certificate if it is valid now, or why it is not.

@@ -26,7 +26,8 @@ pub(super) fn explain_client_alert(error: &Error) -> Option<Fault> {
         // TLS has one alert for both ends of the validity.
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
             let message = format!(
-                "by a client's clock, this member's certificate has expired or is not valid yet; the clock here says {}",
+                "by a client's clock, this member's certificate has expired or is not valid yet; \
+                 the clock here says {}",
                 Timestamp::now()
             );
             Some(

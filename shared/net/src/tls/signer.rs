@@ -15,6 +15,7 @@ use x509_parser::extensions::ParsedExtension;
 
 use super::{invalid, parse, provider};
 
+/// The supported signature algorithms, as rustls and as rcgen name them.
 const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (
         SignatureScheme::ECDSA_NISTP256_SHA256,
@@ -36,11 +37,12 @@ pub(super) struct Signer {
     public_key: Vec<u8>,
     /// The authority's name, DER.
     name: Vec<u8>,
+    /// The authority's subject key identifier, if its certificate has one.
     key_id: Option<Vec<u8>>,
 }
 
 impl Signer {
-    /// `key`: PEM.
+    /// Loads an authority's private `key` from PEM, and checks that it belongs to `certificate`.
     pub(super) fn new(certificate: &CertificateDer<'_>, key: &str) -> Result<Self, Fault> {
         if key.contains("ENCRYPTED") {
             return Err(invalid("the authority's key has a password")
@@ -68,6 +70,7 @@ impl Signer {
                 "the key does not belong to the first certificate of the authority",
             ));
         }
+
         let (key, algorithm) = ALGORITHMS
             .into_iter()
             .find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm)))

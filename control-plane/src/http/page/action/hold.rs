@@ -1,5 +1,5 @@
-//! `/nodes/{id}/{verb}` and `/groups/{name}/{verb}`: the same as `kctl node` and `kctl group` with
-//! `hold` and `unhold`.
+//! The dashboard's buttons `hold` and `unhold`, at `/nodes/{id}/{verb}` and
+//! `/groups/{name}/{verb}`. While a node or group is on hold, kctl begins no change on it.
 
 use kctl_shared::fault::Fault;
 use kctl_shared::node_state::HoldChange;
@@ -16,7 +16,7 @@ pub(in crate::http::page) struct HoldAction {
 }
 
 impl HoldAction {
-    /// Returns the address of the page that shows the hold.
+    /// Makes the gRPC call. Returns the address of the page that shows the hold.
     async fn send(
         &self,
         request: &PageRequest,
@@ -34,21 +34,24 @@ impl HoldAction {
                 dry_run,
                 ..SetGroupRequest::default()
             };
-            return into_message(request.group_client().set(message).await)
-                .map(|_| "/groups".into());
+            into_message(request.group_client().set(message).await)?;
+            return Ok("/groups".into());
         }
+
         let message = HoldNodesRequest {
             nodes: vec![name],
             what: change,
             reason,
             dry_run,
         };
-        into_message(request.node_client().hold(message).await).map(|_| link::node(&request.name))
+        into_message(request.node_client().hold(message).await)?;
+        Ok(link::node(&request.name))
     }
 }
 
 impl Action for HoldAction {
     fn from_request(request: &PageRequest) -> Result<Self, Fault> {
+        // The dashboard has no button to drain a node.
         let change = HoldChange::parse(&request.verb).filter(|change| *change != HoldChange::Drain);
         let targets_group = request.uri.path().starts_with("/groups/");
         Ok(Self {
@@ -68,7 +71,8 @@ impl Action for HoldAction {
             )
         } else {
             format!(
-                "kctl begins no change on {noun} {name} until you unhold it. Kong keeps serving requests."
+                "kctl begins no change on {noun} {name} until you unhold it. Kong keeps serving \
+                 requests."
             )
         };
         let command = format!("kctl {noun} {verb} {name}");

@@ -1,4 +1,7 @@
-//! `/operations/{id}/{verb}`: the same as `kctl operation VERB`.
+//! The dashboard's buttons that intervene in a running operation, at `/operations/{id}/{verb}`.
+//!
+//! Each makes the same gRPC call as `kctl operation VERB`: first as a dry run for the preview, and
+//! again after the person has confirmed.
 
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
@@ -59,10 +62,11 @@ impl OperationAction {
         })
     }
 
-    fn text(self) -> &'static str {
+    fn describe_effect(self) -> &'static str {
         match self {
             Self::Pause => {
-                "Nodes that are being changed finish. No other node starts until you resume, retry or abort."
+                "Nodes that are being changed finish. No other node starts until you resume, \
+                 retry or abort."
             }
             Self::Resume => "The operation continues with its next step.",
             Self::Promote => {
@@ -82,8 +86,8 @@ impl OperationAction {
 fn target_id(request: &PageRequest) -> &str {
     let batch = request
         .running_operations()
-        .find(|o| o.id == request.name)
-        .map(|o| o.batch.as_str());
+        .find(|operation| operation.id == request.name)
+        .map(|operation| operation.batch.as_str());
     batch
         .filter(|batch| !batch.is_empty())
         .unwrap_or(&request.name)
@@ -124,8 +128,8 @@ impl Action for OperationAction {
             node_prefix = format!("{node} from ");
         }
 
-        // Another person may have approved this wave meanwhile. The confirmation must not approve
-        // the next one.
+        // Another person may approve this wave before the confirmation, which must not approve the
+        // next one. So the number of finished steps goes into `terms`, which must not change.
         let finished_steps = plan
             .steps
             .iter()
@@ -135,7 +139,7 @@ impl Action for OperationAction {
         Ok(Preview {
             warnings: batch_warning(request, &plan).into_iter().collect(),
             title: format!("{verb} {node_prefix}{}", operation_title(&plan)),
-            text: self.text().into(),
+            text: self.describe_effect().into(),
             command: command.to_string(),
             back: link::operation(&request.name),
             terms: if approves_wave {

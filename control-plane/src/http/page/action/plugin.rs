@@ -1,4 +1,7 @@
-//! `/plugins/{name}/{verb}`: the same as `kctl plugin undo` and `kctl plugin remove`.
+//! The dashboard's buttons `undo` and `remove` of a plugin, at `/plugins/{name}/{verb}`.
+//!
+//! Each makes the same gRPC call as `kctl plugin VERB`: first as a dry run, whose operation is the
+//! *plan* that the preview shows, and again after the person has confirmed.
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -48,6 +51,7 @@ impl PluginAction {
             all_nodes: self.nodes.is_empty(),
             nodes: self.nodes.clone(),
         });
+
         let mut client = request.plugin_client();
         into_message(match self.verb {
             Verb::Undo(to) => {
@@ -97,7 +101,8 @@ impl PluginAction {
             .group(&self.group);
         let nodes = plural::count(install_count, "node");
         Some(format!(
-            "This installs it on {nodes}, but it was removed from {removed_count}. To choose the nodes: {command}"
+            "This installs it on {nodes}, but it was removed from {removed_count}. To choose the \
+             nodes: {command}"
         ))
     }
 
@@ -136,7 +141,7 @@ impl PluginAction {
     }
 }
 
-/// The number of nodes in the operation's largest step.
+/// The number of nodes in the operation's largest step, including those whose details were dropped.
 fn node_count(operation: &OperationView) -> Option<usize> {
     operation
         .steps
@@ -214,6 +219,7 @@ impl Action for PluginAction {
 
         Ok(Preview {
             title: format!("{} {name} in group {group}", request.verb),
+            // The confirmation is rejected if any of these has changed since the preview.
             terms: format!("{text} {} {}", plan.digest, command.target_options()),
             text,
             warnings,
@@ -229,7 +235,7 @@ impl Action for PluginAction {
         let started = self.send(request, reason, Mode::Commit).await?.operation;
         Ok(started.map_or_else(
             || link::plugin(&request.name, &self.group),
-            |o| link::operation(&o.id),
+            |operation| link::operation(&operation.id),
         ))
     }
 }

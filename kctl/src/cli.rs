@@ -88,7 +88,14 @@ pub struct Global {
     )]
     pub server: Vec<String>,
     /// Named control plane from the configuration file.
-    #[arg(long, global = true, env = "KCTL_CONTEXT", value_name = "NAME", help_heading = "Connection", add = complete::contexts())]
+    #[arg(
+        long,
+        global = true,
+        env = "KCTL_CONTEXT",
+        value_name = "NAME",
+        help_heading = "Connection",
+        add = complete::contexts()
+    )]
     pub context: Option<String>,
     /// Allow unencrypted connections to other machines.
     #[arg(

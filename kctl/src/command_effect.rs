@@ -1,4 +1,8 @@
 //! Lists the commands that take `--local`, and what each does to Kong.
+//!
+//! With `--local`, kctl runs an agent only for the length of the command. The effect decides
+//! whether that agent may change Kong, and whether kctl first waits for the work of earlier
+//! commands.
 
 /// What a command does to Kong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -7,7 +11,7 @@ pub enum Effect {
     Reads,
     /// The command changes Kong, and repairs edits of kctl's files and settings.
     Changes,
-    /// It is about an operation, so it must not wait for that to end.
+    /// The command shows or steers an operation, so it must not wait for that to end.
     Intervenes,
 }
 

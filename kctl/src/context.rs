@@ -48,8 +48,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// What connections need to be encrypted. A token names its cluster's authority, so it is
-    /// enough by itself.
+    /// The TLS settings for connections to the members. A token has the fingerprint of its
+    /// cluster's authority (the *pin*), so `ca` may be missing.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
@@ -70,7 +70,8 @@ impl Context {
             .as_deref()
             .and_then(|token| token.parse::<Token>().ok());
         let pins = token.and_then(|token| token.pin()).into_iter().collect();
-        // A leader may be named with http:// if its cluster was encrypted after it was created.
+        // With one https:// endpoint, always use TLS. A leader may still be named with http:// if
+        // its cluster was encrypted after it was created.
         let always = self.endpoints.iter().any(|url| endpoint::is_encrypted(url));
         Keys::new(Material {
             trusted,

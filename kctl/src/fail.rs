@@ -35,16 +35,18 @@ pub const EXIT_CODES: [(u8, &str); 12] = [
     (0, "Done. From `kctl doctor`: nothing found."),
     (
         1,
-        "An error without an exit code of its own. From `plugin lint`: Kong would refuse the plugin; from `doctor`: errors found; \
-         from `audit verify`: the chain is broken.",
+        "An error without an exit code of its own. From `plugin lint`: Kong would refuse the \
+         plugin; from `doctor`: errors found; from `audit verify`: the chain is broken.",
     ),
     (
         2,
-        "`kctl doctor` found warnings, but no errors; `kctl diff` or `plugin diff` with `--exit-code` found differences.",
+        "`kctl doctor` found warnings, but no errors; `kctl diff` or `plugin diff` with \
+         `--exit-code` found differences.",
     ),
     (
         3,
-        "The operation ended, but not as requested: it failed, was aborted, or succeeded without some node or configuration.",
+        "The operation ended, but not as requested: it failed, was aborted, or succeeded without \
+         some node or configuration.",
     ),
     (
         4,

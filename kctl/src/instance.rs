@@ -148,6 +148,7 @@ fn unsupported(why: String, hint: &str) -> Fault {
     Fault::new(Code::INSTANCE_UNSUPPORTED, why).hint(hint)
 }
 
+/// Fails if the plugin has one of the [`SINGLETONS`], unless that is only `return {}`.
 fn ensure_no_singleton(package: &Package) -> Result<(), Fault> {
     let is_empty = |source: &[u8]| {
         tokenize(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
@@ -185,7 +186,8 @@ fn verify(
     if let Some(priority) = priority {
         if handler.is_shared {
             return fail_with(
-                "its handler comes from a module outside the plugin, so others may get the priority too"
+                "its handler comes from a module outside the plugin, \
+                 so others may get the priority too"
                     .into(),
             );
         }

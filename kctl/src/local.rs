@@ -55,9 +55,11 @@ pub async fn run(
         if request.changes_plugins {
             warn_of_other_nodes(&kong);
         }
+        // To tell whether the change harms clients, the agent needs the traffic from before it.
         if request.is_watched && !gateway.has_traffic_history() {
             eprintln!(
-                "… measuring the traffic for {BASELINE:?}, because Kong has no access log with times"
+                "… measuring the traffic for {BASELINE:?}, \
+                 because Kong has no access log with times"
             );
             tokio::time::sleep(BASELINE).await;
         }
@@ -93,6 +95,7 @@ fn warn_of_other_nodes(kong: &KongFacts) {
         _ => return,
     };
     eprintln!(
-        "▲ {others} need the same plugins and get the same configurations; --local changes only this node"
+        "▲ {others} need the same plugins and get the same configurations; \
+         --local changes only this node"
     );
 }

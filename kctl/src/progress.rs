@@ -126,6 +126,7 @@ pub async fn follow_all(
     }
 }
 
+/// Shows the updates of one operation until `until` returns true.
 async fn watch(
     client: &Client,
     id: &str,
@@ -164,7 +165,10 @@ async fn watch(
                 }
                 Ok(Ok(None) | Err(_)) => break,
                 Err(_no_update) => {
-                    if let (ProgressMode::Lines(_), Some(view)) = (&display, &last_view) {
+                    // Plain lines mention a wait once it has lasted long enough.
+                    if matches!(display, ProgressMode::Lines(_))
+                        && let Some(view) = &last_view
+                    {
                         display.update(view, &label);
                     }
                 }
@@ -233,14 +237,16 @@ fn describe_wait(wait: &WaitingOn) -> String {
 /// What clients get from the former release and from the new one, as a table. Empty until a node
 /// runs the new one.
 pub fn render_traffic_table(view: &OperationView) -> String {
-    let sides = evidence::traffic_rows(view)
-        .into_iter()
-        .map(|side| std::iter::once(side.title).chain(side.figures).collect());
-    let head = std::iter::once("release")
-        .chain(COLUMNS)
-        .map(|title| title.to_uppercase().replace("XX", "xx"))
-        .collect();
-    let table: Vec<Vec<String>> = std::iter::once(head).chain(sides).collect();
+    let mut header = vec!["RELEASE".to_owned()];
+    for title in COLUMNS {
+        // Status classes keep their usual spelling: 5xx.
+        header.push(title.to_uppercase().replace("XX", "xx"));
+    }
+
+    let mut table: Vec<Vec<String>> = vec![header];
+    for row in evidence::traffic_rows(view) {
+        table.push(std::iter::once(row.title).chain(row.figures).collect());
+    }
     if table.len() > 1 {
         render_table(&table)
     } else {

@@ -73,6 +73,7 @@ pub fn build_and_read(
         .map_err(build_error)?;
     let in_scratch = |name: &str| scratch.path().join(name);
     copy(&sources, &in_scratch("sources"), &mut CopiedSize::default())?;
+    // LuaRocks runs in the copy, so it needs the rockspec's path from there.
     let rockspec = match rockspec.strip_prefix(&sources) {
         Ok(inside) => inside.to_path_buf(),
         Err(_) => {
@@ -87,18 +88,7 @@ pub fn build_and_read(
 
     let version =
         convert_tree_to_rock(&in_scratch("tree"), &in_scratch("rock")).map_err(build_error)?;
-    let native = fs::read_dir(in_scratch("tree/lib/lua/5.1"))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .next();
-    if let Some(library) = native {
-        let message = format!(
-            "the build produced {:?}, a native library",
-            library.file_name()
-        );
-        return Err(packing_error(Code::NATIVE_NOT_ALLOWED, message));
-    }
+    ensure_no_native_library(&in_scratch("tree/lib/lua/5.1"))?;
 
     // Read the built files. The rockspec says how to build them, which is done.
     let read_options = LoadOptions {
@@ -106,6 +96,21 @@ pub fn build_and_read(
         ..options.clone()
     };
     Ok((read(&in_scratch("rock"), &read_options, lua)?, version))
+}
+
+/// Fails if LuaRocks has put anything into its directory for C modules.
+fn ensure_no_native_library(directory: &Path) -> Result<(), Fault> {
+    let Ok(entries) = fs::read_dir(directory) else {
+        return Ok(());
+    };
+    let Some(library) = entries.flatten().next() else {
+        return Ok(());
+    };
+    let message = format!(
+        "the build produced {:?}, a native library",
+        library.file_name()
+    );
+    Err(packing_error(Code::NATIVE_NOT_ALLOWED, message))
 }
 
 /// The directory to build in, and its rockspec.
@@ -153,7 +158,10 @@ fn find_luarocks() -> Result<PathBuf, Fault> {
             Code::LUAROCKS_NOT_FOUND,
             "--allow-build needs LuaRocks, which is not installed on this machine",
         )
-        .hint("install LuaRocks here; or build the plugin elsewhere, run `luarocks pack` and pass that rock")
+        .hint(
+            "install LuaRocks here; or build the plugin elsewhere, \
+             run `luarocks pack` and pass that rock",
+        )
     })
 }
 

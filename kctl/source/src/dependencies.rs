@@ -25,7 +25,7 @@ use crate::{FetchedSources, Source};
 
 /// Where the plugins will run.
 pub trait Destination {
-    /// Empty if they are unknown.
+    /// The Kongs that will load the plugins; empty if they are unknown.
     fn kongs(&self) -> impl Future<Output = Result<Vec<KnownKong>, Fault>>;
 
     /// The installed plugins.
@@ -121,6 +121,7 @@ impl FetchedSources {
         Ok(resolution)
     }
 
+    /// Runs the solver, and adds the rocks that it chose to `plugins`.
     async fn resolve(
         &mut self,
         plugins: &mut [Source],
@@ -217,8 +218,9 @@ impl FetchedSources {
             input.add_package(plugin, loaded.package, &label);
         }
 
-        // A directory may have the rockspecs of other plugins too, so there only packing knows the
-        // right one.
+        // Read the rockspecs of the libraries, and that of the plugin if it is a rock or could not
+        // be packed without a build. A directory may have the rockspecs of other plugins too, so
+        // there only packing knows the right one.
         let is_rock = plugin
             .path
             .extension()
@@ -230,10 +232,12 @@ impl FetchedSources {
                 continue;
             };
             if Some(path) == own_path {
+                // The plugin's own rockspec replaces what packing found above.
                 label = format!("{} {}", info.name, info.version);
                 dependencies.clear();
             }
             dependencies.extend(info.dependencies);
+
             let provider = Provider {
                 label: "the command".into(),
                 version: RockVersion::parse(&info.version),
@@ -269,6 +273,8 @@ impl FetchedSources {
             .collect()
     }
 
+    /// Whether the solver should run.
+    ///
     /// kctl resolves the dependencies of a local plugin only with a server that the user named, or
     /// with their consent: the nodes may have them already, and anyone may have published a rock of
     /// that name on the public server.
@@ -294,12 +300,14 @@ impl FetchedSources {
         if destination.may_fetch(&names)? {
             return Ok(true);
         }
+        // Without consent, the missing rocks count as if `--provided` named them.
         self.lock
             .provided
             .extend(names.iter().map(|name| split_name(name).1.to_owned()));
         Ok(false)
     }
 
+    /// Collects the rocks that need not be packed, each with what provides it.
     fn collect_provided(
         &self,
         kongs: &[KongRocks],
@@ -335,7 +343,8 @@ impl FetchedSources {
         provided
     }
 
-    /// Returns the solution, and each of its rocks with its modules.
+    /// Calls the solver until it is done, and downloads each rockspec that it asks for. Returns the
+    /// solution, and each of its rocks with its modules.
     async fn solve(
         &mut self,
         roots: &[Root],
@@ -355,9 +364,9 @@ impl FetchedSources {
         }
 
         'solve: loop {
-            let solution = match solve(roots, &knowledge)
-                .map_err(|error| self.explain_solver_error(error, &knowledge))?
-            {
+            let step = solve(roots, &knowledge)
+                .map_err(|error| self.explain_solver_error(error, &knowledge))?;
+            let solution = match step {
                 Step::Done(solution) => solution,
                 Step::Fetch(Need { name, version }) => {
                     let requirements = self.catalog.fetch(&name, &version).await?.requirements()?;
@@ -383,6 +392,7 @@ impl FetchedSources {
                 let contents = rock.contents(self.catalog.lua())?;
                 ensure_is_library(&rock, &contents, chain)?;
                 if let Some(why) = releases.find_conflict(&contents) {
+                    // Rule this version out, and solve again.
                     knowledge
                         .rocks
                         .insert((name.clone(), version.clone()), Err(why));
@@ -394,6 +404,7 @@ impl FetchedSources {
         }
     }
 
+    /// Tells the solver which versions the servers have of the required rocks.
     async fn learn_versions(
         &mut self,
         requirements: &[Requirement],
@@ -446,8 +457,8 @@ impl FetchedSources {
         }
     }
 
-    /// A release without a locked rock would have other bytes than the locked one. A bundle is
-    /// meant for any Kong.
+    /// Fails if the lock has a rock that the command did not pack: the release would differ from
+    /// the locked one. A bundle may have spare rocks, because it is meant for any Kong.
     fn check_lock_is_used(&self) -> Result<(), Fault> {
         let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) else {
             return Ok(());
@@ -501,6 +512,12 @@ fn ensure_is_library(rock: &Rock, contents: &RockContents, chain: &str) -> Resul
         return Ok(());
     };
     let name = rock.entry.full_name();
-    Err(Fault::new(Code::NOT_A_DEPENDENCY, format!("{chain} is the plugin {plugin}, not a library"))
-        .hint(format!("name {name} in the command too, after the plugin that needs it; or add --provided {name} if it is installed")))
+    Err(Fault::new(
+        Code::NOT_A_DEPENDENCY,
+        format!("{chain} is the plugin {plugin}, not a library"),
+    )
+    .hint(format!(
+        "name {name} in the command too, after the plugin that needs it; \
+         or add --provided {name} if it is installed"
+    )))
 }

@@ -136,6 +136,7 @@ impl Downloader {
             if url.scheme() == "https" && next.scheme() == "http" {
                 return Err(download_error(first_url, "it redirects from https to http").into());
             }
+            // A password in the URL follows redirects only within the same server.
             if next.origin() == url.origin() && next.username().is_empty() {
                 // These fail only for a URL without a host.
                 let _ = next.set_username(url.username());
@@ -232,7 +233,8 @@ pub fn status_error(url: &Url, status: StatusCode) -> Fault {
 
 pub fn credentials_hint(url: &Url) -> String {
     format!(
-        "put USER:PASSWORD or a token into a file, and name it in kctl's configuration: [rocks.credentials] \"{}\" = \"FILE\"",
+        "put USER:PASSWORD or a token into a file, and name it in kctl's configuration: \
+         [rocks.credentials] \"{}\" = \"FILE\"",
         url.origin().ascii_serialization()
     )
 }

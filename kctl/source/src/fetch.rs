@@ -1,11 +1,15 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 //!
-//! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
-//!   sources, they are fetched too. If it is a bundle, it becomes the only rocks server.
-//! - A rock that has a plugin is downloaded. One that is a library is only noted, because the
-//!   solver chooses its version later.
+//! This is the first step of packing; dependencies are resolved later.
 //!
-//! With an existing lock file, every download must match the lock.
+//! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
+//!   sources, they are fetched too.
+//! - A *bundle* is an archive of rocks with their lock. It becomes the only rocks server.
+//! - A named rock that has a plugin is downloaded. Any other rock is a *library*. That is only
+//!   noted, because the dependency solver chooses its version later.
+//!
+//! A *lock* lists exact rocks with their digests. Every download must match an existing lock
+//! (`catalog.lock`), and is recorded in a new one (`lock`).
 
 use std::fs::File;
 use std::io::BufReader;
@@ -35,7 +39,9 @@ pub struct FetchedSources {
     pub rocks: Vec<Rock>,
     /// The lock of what was fetched so far, without `rocks`.
     pub(super) lock: Lock,
+    /// Downloads the rocks, and checks them against an existing lock.
     pub(super) catalog: Catalog,
+    /// The servers from which the installed rocks came.
     pub(super) origins: Origins,
     pub(super) libraries: Vec<NamedLibrary>,
     /// Where to write the lock, once the command has succeeded.
@@ -71,6 +77,7 @@ impl From<Fault> for FetchError {
 }
 
 impl FetchedSources {
+    /// Fetches the sources of `request`, in the order of the command line.
     pub async fn new(request: Request, host: &'static dyn Host) -> Result<Self, FetchError> {
         let Request {
             options,
@@ -104,6 +111,7 @@ impl FetchedSources {
                 Reference::Path(path) => fetched.add_file(path, None).await?,
                 Reference::Url(url) => fetched.add_url(&url).await?,
                 Reference::Rock(wanted) => {
+                    // The only source must be a plugin, and so must one that was added as a plugin.
                     let role = if has_several_sources && choices.is_empty() {
                         RockRole::PluginOrLibrary
                     } else {
@@ -130,15 +138,18 @@ impl FetchedSources {
             .libraries
             .first()
             .is_some_and(|library| library.owner.is_none());
-        if !self.put_plugins_first() && begins_with_name {
+        let has_plugin = self.put_plugins_first();
+        if !has_plugin && begins_with_name {
             // No source is a plugin. Treat the first name as one, so that packing says why it is
             // not.
-            let first = self.libraries.remove(0);
-            let mut others = std::mem::take(&mut self.sources).into_iter();
-            self.add_plugin(&first.requirement).await?;
-            let second = others.next();
-            self.sources.extend(others.chain(second));
+            let first_name = self.libraries.remove(0);
+            let mut libraries = std::mem::take(&mut self.sources).into_iter();
+            self.add_plugin(&first_name.requirement).await?;
+            let first_library = libraries.next();
+            self.sources.extend(libraries);
+            self.sources.extend(first_library);
         }
+
         for library in &mut self.libraries {
             if library.owner.is_none() {
                 library.owner = self.sources.first().map(|source| source.path.clone());
@@ -162,8 +173,8 @@ impl FetchedSources {
         lock
     }
 
-    /// Reads the file of `--lock`, if it exists. It then fixes every rock, and is not written
-    /// again.
+    /// Reads the file of `--lock`, if it exists. Except in an upgrade, it then decides the version
+    /// of every rock, and is not written again.
     fn read_lock(&mut self, references: &[(Reference, Vec<PluginChoice>)]) -> Result<(), Fault> {
         let Some(path) = self.lock_path.as_ref().filter(|path| path.exists()) else {
             return Ok(());
@@ -171,42 +182,30 @@ impl FetchedSources {
         let label = format!("the lock {}", path.display());
         let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
         self.lock.provided.extend(lock.provided.iter().cloned());
-
-        // An upgrade keeps only the lock's servers. It must name all that the lock was made for.
-        if self.options.renews_lock {
-            self.origins
-                .others
-                .extend(lock.rocks.iter().map(rocks::origin));
-            let is_named = |name: &&String| {
-                references
-                    .iter()
-                    .any(|(r, _)| matches!(r, Reference::Rock(rock) if rock.name == **name))
-            };
-            let Some(other) = lock.requested.iter().find(|name| !is_named(name)).cloned() else {
-                return Ok(());
-            };
-            return Err(LockFile {
-                label,
-                lock,
-                is_bundled: false,
-            }
-            .mismatch_error(&format!("its command also named {other}")));
-        }
-
-        if !self.catalog.servers.is_named() && !lock.rocks.is_empty() {
-            let servers = lock
-                .rocks
-                .iter()
-                .map(|rock| Server::parse(&rock.server, Path::new("")));
-            self.catalog
-                .servers
-                .replace(servers.collect::<Result<_, _>>()?);
-        }
-        self.catalog.lock = Some(LockFile {
+        let file = LockFile {
             label,
             lock,
             is_bundled: false,
-        });
+        };
+        let locked_rocks = &file.lock.rocks;
+
+        // An upgrade chooses new versions, and keeps only the lock's servers.
+        if self.options.renews_lock {
+            self.origins
+                .others
+                .extend(locked_rocks.iter().map(rocks::origin));
+            return ensure_command_covers_lock(references, &file);
+        }
+
+        // Unless the user chose servers, use those that the lock was made with.
+        if !self.catalog.servers.is_named() && !locked_rocks.is_empty() {
+            let servers = locked_rocks
+                .iter()
+                .map(|rock| Server::parse(&rock.server, Path::new("")))
+                .collect::<Result<Vec<_>, Fault>>()?;
+            self.catalog.servers.replace(servers);
+        }
+        self.catalog.lock = Some(file);
         self.lock_path = None;
         Ok(())
     }
@@ -215,6 +214,7 @@ impl FetchedSources {
         Source::new(path, self.options.clone(), self.servers().host)
     }
 
+    /// Downloads a file, checks it against the lock, and adds it.
     async fn add_url(&mut self, url: &Url) -> Result<(), FetchError> {
         let redacted_url = download::redact_url(url);
         self.servers().host.report_download(&redacted_url);
@@ -253,7 +253,7 @@ impl FetchedSources {
         self.add_file(path, Some(Server::from_file_url(url))).await
     }
 
-    /// `server`: where the file was downloaded from.
+    /// Adds a directory, archive, rockspec or bundle. `server` is where it was downloaded from.
     async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Result<(), FetchError> {
         // --sha256 is about the first source.
         if self.sources.is_empty()
@@ -285,11 +285,11 @@ impl FetchedSources {
         else {
             return false;
         };
-        if self.options.load.ignore_rockspec
-            || (info.needs_build.is_some() && self.options.allow_build)
-        {
+        let will_build = info.needs_build.is_some() && self.options.allow_build;
+        if self.options.load.ignore_rockspec || will_build {
             return false;
         }
+        // Without a list of files, only packing can tell.
         if info.files.is_empty() {
             return source
                 .load(&LoadOptions::default())
@@ -308,6 +308,7 @@ impl FetchedSources {
         !bases.any(|base| info.files.iter().any(|file| base.join(file).exists()))
     }
 
+    /// Fetches the sources that a rockspec names, and adds them as a rock.
     async fn add_rockspec(&mut self, path: &Path, server: Server) -> Result<(), Fault> {
         let info = rocks::describe(path, self.catalog.lua())?;
         let file = RockFile::parse(&format!("{}-{}.rockspec", info.name, info.version))
@@ -327,6 +328,7 @@ impl FetchedSources {
 
         let rock = self.catalog.fetch_with_sources(&name, &version, "").await?;
         let is_plugin = self.sources.is_empty() || self.has_plugin(&rock);
+        // It has no origin, because it was not found by its name on a rocks server.
         let published = is_plugin.then(|| PublishedRock {
             origin: None,
             ..rock.published()
@@ -335,6 +337,7 @@ impl FetchedSources {
         Ok(())
     }
 
+    /// Unpacks a bundle as the only rocks server, and adds the rocks that it was made for.
     async fn add_bundle(
         &mut self,
         path: &Path,
@@ -353,6 +356,7 @@ impl FetchedSources {
                 Fault::new(Code::SEVERAL_PLUGINS, message).hint(hint),
             ));
         }
+
         let label = format!("the lock in {name}");
         let lock = parse_lock(&label, Ok(files.remove(bundle::LOCK).unwrap_or_default()))?;
         let requested: Vec<Requirement> = lock
@@ -371,10 +375,9 @@ impl FetchedSources {
         }
 
         let directory = self.catalog.new_directory()?;
-        files
-            .iter()
-            .try_for_each(|(file, bytes)| std::fs::write(directory.join(file), bytes))
-            .map_err(io_error)?;
+        for (file, bytes) in &files {
+            std::fs::write(directory.join(file), bytes).map_err(io_error)?;
+        }
         self.catalog
             .servers
             .replace(vec![Server::bundle(name, directory)]);
@@ -391,6 +394,7 @@ impl FetchedSources {
         Ok(self.begin_with_plugin().await?)
     }
 
+    /// Adds a rock by its name: downloads a plugin, or notes a library.
     async fn add_rock(&mut self, wanted: Requirement, role: RockRole) -> Result<(), FetchError> {
         if self.rocks.iter().any(|rock| rock.entry.name == wanted.name) {
             let message = format!("the command names {} twice", wanted.name);
@@ -399,7 +403,9 @@ impl FetchedSources {
                 Fault::new(Code::PLUGIN_TWICE, message).hint(hint),
             ));
         }
+
         self.lock.requested.push(wanted.name.clone());
+        // An existing lock names the server itself.
         if self.catalog.lock.is_none() {
             self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
         }
@@ -416,11 +422,13 @@ impl FetchedSources {
     }
 
     async fn add_plugin(&mut self, wanted: &Requirement) -> Result<(), Fault> {
-        let version = self.choose(wanted).await?;
+        let version = self.choose_version(wanted).await?;
         let rock = self
             .catalog
             .fetch_with_sources(&wanted.full_name(), &version, "")
             .await?;
+
+        // --sha256 is about the first source. For a bundle, `add_file` has checked it.
         let is_bundled = rock.server.is_bundle();
         if self.sources.is_empty()
             && !is_bundled
@@ -433,7 +441,7 @@ impl FetchedSources {
         Ok(())
     }
 
-    async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
+    async fn choose_version(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
         // A mistyped `DIR/NAME` must not fetch an unrelated rock `USER/NAME` from the default
         // server.
         let name = wanted.full_name();
@@ -471,14 +479,17 @@ impl FetchedSources {
             })
     }
 
+    /// Downloads the preferred version of a rock to see whether it has a plugin.
     async fn is_plugin(&mut self, wanted: &Requirement) -> Result<bool, Fault> {
+        // A lock leaves out the libraries that the nodes have.
         if let Some(file) = &self.catalog.lock
             && file.lock.rock(&wanted.name).is_none()
         {
             return Ok(false);
         }
+
         let name = wanted.full_name();
-        let version = self.choose(wanted).await?;
+        let version = self.choose_version(wanted).await?;
         let rock = self.catalog.fetch(&name, &version).await?;
         if rock.info.needs_build.is_some() {
             return Ok(false);
@@ -499,6 +510,23 @@ impl FetchedSources {
         rock.contents(self.catalog.lua())
             .is_ok_and(|contents| !contents.plugins().is_empty())
     }
+}
+
+/// Fails unless the command names every rock that the lock was made for. The new lock would lose
+/// the others.
+fn ensure_command_covers_lock(
+    references: &[(Reference, Vec<PluginChoice>)],
+    file: &LockFile,
+) -> Result<(), Fault> {
+    for name in &file.lock.requested {
+        let is_named = references
+            .iter()
+            .any(|(reference, _)| matches!(reference, Reference::Rock(rock) if rock.name == *name));
+        if !is_named {
+            return Err(file.mismatch_error(&format!("its command also named {name}")));
+        }
+    }
+    Ok(())
 }
 
 /// `None` if the path is not a bundle, or cannot be opened; packing reports the latter.
@@ -534,6 +562,7 @@ fn may_hold_sources(directory: &Path, info: &RockspecInfo) -> bool {
         .flat_map(|text| text.split('/'))
         .map(|word| word.trim_end_matches(".git").to_lowercase())
         .any(|word| {
+            // `acl` also matches the archive `acl.tar.gz`, and `acl-1.0` the name `acl`.
             word == name
                 || word.starts_with(&format!("{name}."))
                 || name.starts_with(&format!("{word}-"))

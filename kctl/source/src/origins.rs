@@ -33,8 +33,8 @@ pub(super) struct Origins {
     pub installed: Vec<PluginView>,
     /// The plugin that the command replaces, if it says so.
     target: Option<String>,
-    /// Origins that count if the cluster has none: the rock that was found for an installed plugin,
-    /// then those of a lock that the command rewrites.
+    /// Origins for rocks of which the cluster has recorded none. They come from a search for an
+    /// installed plugin's rock, or from a lock that the command rewrites.
     pub others: Vec<RockOrigin>,
 }
 
@@ -44,8 +44,9 @@ impl Origins {
         self.target = choice.instance.clone().or(choice.name.clone());
     }
 
-    /// Binds a rock that the command names to its origin.
+    /// Makes `servers` take a rock that the command names from its origin, if it is installed.
     pub fn bind_rock(&self, wanted: &Requirement, servers: &mut Servers) -> Result<(), Fault> {
+        // --rocks-server is how a user moves a rock to another server.
         if servers.is_from_command_line() {
             servers.ignore_origin(&wanted.name);
             return Ok(());
@@ -55,10 +56,9 @@ impl Origins {
         // replaced, then one that the rock is named after.
         let mut plugins: Vec<&PluginView> = self.installed.iter().collect();
         plugins.sort_by_key(|plugin| {
-            (
-                Some(&plugin.name) != self.target.as_ref(),
-                !wanted.name.ends_with(&plugin.name),
-            )
+            let is_target = Some(&plugin.name) == self.target.as_ref();
+            let is_namesake = wanted.name.ends_with(&plugin.name);
+            (!is_target, !is_namesake)
         });
         let is_wanted = |origin: &&RockOrigin| wanted.matches_name(&origin.rock);
         for plugin in &plugins {
@@ -66,6 +66,8 @@ impl Origins {
                 return servers.follow_release(origin, &plugin.libraries);
             }
         }
+
+        // No plugin came from this rock, but it may be installed as a library.
         let mut origins = plugins
             .iter()
             .flat_map(|plugin| &plugin.libraries)
@@ -75,7 +77,7 @@ impl Origins {
             .map_or(Ok(()), |origin| servers.pin_to_origin(origin))
     }
 
-    /// Binds the libraries of the plugins that the command replaces.
+    /// Makes `servers` take the libraries of the `replaced` plugins from their origins.
     pub fn bind_libraries(
         &self,
         replaced: &[PluginView],

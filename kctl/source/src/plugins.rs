@@ -1,4 +1,8 @@
 //! Sorts the sources of a command into plugins, each with its libraries.
+//!
+//! A command line does not say which of its sources are plugins, so kctl tries to pack each one.
+//! A source without a plugin is a *library*, and is packed with the plugin before it:
+//! `plugin-a lib-1 plugin-b lib-2` gives two releases.
 
 use kctl_package::RockContents;
 use kctl_shared::codes::Code;
@@ -15,17 +19,13 @@ impl FetchedSources {
     /// The source of each plugin. A library belongs to the plugin before it.
     pub fn each_plugin(&self) -> Result<Vec<Source>, Fault> {
         // Report an invalid --name before anything else.
-        self.sources.first().map(Source::load_options).transpose()?;
-        let is_plugin = |source: &Source| {
-            source.published.is_some()
-                || !source.choices.is_empty()
-                || self
-                    .find_load_error(source)
-                    .is_none_or(|code| matches!(code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN))
-        };
+        if let Some(first) = self.sources.first() {
+            first.load_options()?;
+        }
 
         let mut plugins = Vec::new();
-        for mut source in self.group_by_plugin(is_plugin) {
+        for mut source in self.group_by_plugin(|source| self.contains_plugin(source)) {
+            // A source gives one plugin for each of its choices, and one if it has none.
             if source.choices.is_empty() {
                 plugins.push(source.clone());
             }
@@ -37,6 +37,16 @@ impl FetchedSources {
         Ok(plugins)
     }
 
+    fn contains_plugin(&self, source: &Source) -> bool {
+        let was_added_as_plugin = source.published.is_some() || !source.choices.is_empty();
+        // With these two errors, the source has a plugin, and only needs --name.
+        was_added_as_plugin
+            || self
+                .find_load_error(source)
+                .is_none_or(|code| matches!(code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN))
+    }
+
+    /// Returns the plugins, each with the libraries after it. The first source is always one.
     fn group_by_plugin(&self, is_plugin: impl Fn(&Source) -> bool) -> Vec<Source> {
         let mut plugins: Vec<Source> = Vec::new();
         for source in &self.sources {
@@ -48,8 +58,9 @@ impl FetchedSources {
         plugins
     }
 
-    /// If the command begins with a library, as scripts for LuaRocks do, moves each plugin before
-    /// the libraries that precede it. Returns whether the first source may be a plugin then.
+    /// Scripts for LuaRocks name libraries before their plugin. If the command begins with a
+    /// library, this turns `lib-1 plugin-a lib-2 plugin-b` into `plugin-a lib-1 plugin-b lib-2`.
+    /// Returns `false` if no source can be a plugin.
     pub(super) fn put_plugins_first(&mut self) -> bool {
         let is_library = |source: &Source| {
             source.choices.is_empty() && self.find_load_error(source) == Some(Code::NO_PLUGIN_FOUND)
@@ -87,6 +98,7 @@ impl FetchedSources {
         let loaded = source.load(&self.options.load);
 
         // A library may have a `handler.lua` or `schema.lua` too, and then looks like a plugin.
+        // So check whether the files of that plugin are just modules of a library.
         let is_among_modules = |modules: &[(String, Vec<u8>)]| match &loaded {
             Ok(loaded) => loaded
                 .package
@@ -105,8 +117,8 @@ impl FetchedSources {
         loaded.err().map(|error| error.code)
     }
 
-    /// The modules of a rock that is no plugin, neither by its name nor by the modules that
-    /// LuaRocks would install.
+    /// The path and content of each module of a library. `None` if the rock may be a plugin: it has
+    /// "kong" in its name, or LuaRocks would install a plugin from it.
     fn library_modules(&self, Source { path, .. }: &Source) -> Option<Vec<(String, Vec<u8>)>> {
         let info = rocks::describe(path, self.catalog.lua()).ok()?;
         if info.name.contains("kong") {

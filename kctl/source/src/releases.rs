@@ -36,7 +36,8 @@ impl ClusterReleases {
         }
     }
 
-    /// Why a rock does not fit these releases.
+    /// Says why a rock does not fit these releases, if so. Also records the conflicting plugins for
+    /// [`Self::add_conflict_hint`].
     pub fn find_conflict(&mut self, contents: &RockContents) -> Option<String> {
         for release in &self.unchanged {
             if describe_conflict(contents, release).is_some() {
@@ -60,8 +61,11 @@ impl ClusterReleases {
             .chain(&self.conflicting_plugins);
         let names = all.map(String::as_str).collect::<Vec<_>>().join(" ");
         fault.hint(format!(
-            "plugins that share a library change it together: name all their sources in one install, or run {}",
-            SuggestedCommand::new("plugin upgrade").arg(names).group(&self.group)
+            "plugins that share a library change it together: \
+             name all their sources in one install, or run {}",
+            SuggestedCommand::new("plugin upgrade")
+                .arg(names)
+                .group(&self.group)
         ))
     }
 }

@@ -22,14 +22,14 @@ pub struct Request {
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub choice: PluginChoice,
-    /// Without name and version, which `choice` has.
+    /// How to pack. Its name and version are unset, because `choice` has them.
     pub load: LoadOptions,
     /// Run the build commands of a rockspec on this machine.
     pub allow_build: bool,
     pub nginx: Vec<NginxSetting>,
     /// The digest of the first source.
     pub sha256: Option<Digest>,
-    /// They replace the rocks servers of the configuration.
+    /// The values of `--rocks-server`, which replace the servers of the configuration.
     pub servers: Vec<String>,
     pub lock: Option<PathBuf>,
     /// Resolve again and replace the lock.
@@ -63,17 +63,20 @@ impl Request {
         }
     }
 
-    /// Adds a source; with a `choice`, as a plugin. Several plugins may have the same source.
+    /// Adds a source. With a `choice`, it must have that plugin. A source from which several
+    /// plugins are chosen is listed, and fetched, only once.
     pub fn add(&mut self, reference: Reference, choice: Option<PluginChoice>) {
-        match self
+        let Some(choice) = choice else {
+            self.references.push((reference, Vec::new()));
+            return;
+        };
+        let same_source = self
             .references
             .iter_mut()
-            .find(|(known, choices)| *known == reference && !choices.is_empty())
-        {
-            Some((_, choices)) if choice.is_some() => choices.extend(choice),
-            _ => self
-                .references
-                .push((reference, choice.into_iter().collect())),
+            .find(|(known, choices)| *known == reference && !choices.is_empty());
+        match same_source {
+            Some((_, choices)) => choices.push(choice),
+            None => self.references.push((reference, vec![choice])),
         }
     }
 

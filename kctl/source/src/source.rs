@@ -1,4 +1,8 @@
 //! One source on disk with its libraries, and how it becomes a package.
+//!
+//! A source is a directory, an archive, a rock or a Go executable. Packing reads it as Lua first,
+//! and as Go if it has no Lua plugin. The results of reading are cached, because sorting the
+//! sources and resolving their dependencies pack them too.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

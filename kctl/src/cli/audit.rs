@@ -14,10 +14,22 @@ pub struct AuditArgs {
     #[command(subcommand)]
     pub command: Option<AuditCommand>,
     /// Only records of this plugin.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, add = complete::plugins())]
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "",
+        hide_default_value = true,
+        add = complete::plugins()
+    )]
     pub plugin: String,
     /// Only records of this operation.
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true, add = complete::operations(complete::Operations::RecentIds))]
+    #[arg(
+        long,
+        value_name = "ID",
+        default_value = "",
+        hide_default_value = true,
+        add = complete::operations(complete::Operations::RecentIds)
+    )]
     pub operation: String,
     /// Only records of the last hours or days, e.g. 1h.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

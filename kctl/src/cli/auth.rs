@@ -63,7 +63,7 @@ pub struct TokenArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub name: String,
     #[command(flatten)]
-    pub life: TtlArgs,
+    pub creation: TtlArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -90,7 +90,7 @@ pub struct JoinTokenArgs {
     #[arg(long, default_value_t = 1, value_parser = parse_uses)]
     pub uses: u32,
     #[command(flatten)]
-    pub life: TtlArgs,
+    pub creation: TtlArgs,
 }
 
 #[derive(Debug, Subcommand)]

@@ -139,7 +139,12 @@ pub struct RolloutArgs {
     #[arg(long, value_name = "HEADER", requires = "probe")]
     pub probe_header: Vec<String>,
     /// Status that the probes must get. Default: any 2xx or 3xx.
-    #[arg(long, value_name = "CODE", requires = "probe", value_parser = clap::value_parser!(u32).range(200..600))]
+    #[arg(
+        long,
+        value_name = "CODE",
+        requires = "probe",
+        value_parser = clap::value_parser!(u32).range(200..600)
+    )]
     pub probe_status: Option<u32>,
 }
 

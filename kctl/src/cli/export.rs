@@ -21,7 +21,13 @@ pub struct ExportArgs {
     #[arg(long, conflicts_with_all = SOURCE_ONLY, conflicts_with = "name")]
     pub installed: bool,
     /// With --installed: the group. Default: the group named default.
-    #[arg(long, conflicts_with = "reference", default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(
+        long,
+        conflicts_with = "reference",
+        default_value = "",
+        hide_default_value = true,
+        add = complete::groups()
+    )]
     pub group: String,
     /// How the Kong on this machine tests the plugins.
     #[arg(long, value_enum, value_name = "HOW", default_value = "boot")]
@@ -29,7 +35,7 @@ pub struct ExportArgs {
     #[command(flatten)]
     pub source: SourceArgs,
     #[command(flatten)]
-    pub judge: LintPolicyArgs,
+    pub linter: LintPolicyArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -25,7 +25,7 @@ pub struct GroupArgs {
     #[arg(default_value = "default", add = complete::groups())]
     pub group: String,
     #[command(flatten)]
-    pub why: ImmediateArgs,
+    pub change: ImmediateArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -103,18 +103,30 @@ pub struct SetGroupArgs {
     /// Example: `my-auth=config.token,config.targets.*.key`. The fields replace the former ones of
     /// this plugin; `my-auth=` removes them. Fields that the plugin's schema marks as encrypted or
     /// as references to a vault are secret anyway.
-    #[arg(long = "secret-fields", value_name = "PLUGIN=FIELDS", group = "what", value_parser = parse_secret_fields)]
+    #[arg(
+        long = "secret-fields",
+        value_name = "PLUGIN=FIELDS",
+        group = "what",
+        value_parser = parse_secret_fields
+    )]
     pub secret_fields: Vec<SecretFields>,
     /// Accept only plugins that this key signed: a file from `kctl plugin keygen` or minisign, or
     /// the public key itself; repeatable.
     ///
     /// The keys replace all existing ones. Agents check the signatures too, before a plugin's files
     /// get onto the node.
-    #[arg(long = "signed-by", value_name = "KEY", group = "what", conflicts_with = "no_signed_by", value_parser = read_public_key, value_hint = clap::ValueHint::FilePath)]
+    #[arg(
+        long = "signed-by",
+        value_name = "KEY",
+        group = "what",
+        conflicts_with = "no_signed_by",
+        value_parser = read_public_key,
+        value_hint = clap::ValueHint::FilePath
+    )]
     pub signed_by: Vec<String>,
     /// Accept plugins without a signature again.
     #[arg(long, group = "what")]
     pub no_signed_by: bool,
     #[command(flatten)]
-    pub why: ImmediateArgs,
+    pub change: ImmediateArgs,
 }

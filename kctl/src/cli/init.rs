@@ -9,7 +9,9 @@ use kctl_net::tls::JOIN_TOKEN_VAR;
 use super::change::parse_duration;
 
 #[derive(Clone, Debug, Args)]
-#[command(group = ArgGroup::new("cluster").args(["address", "join_token"]).required(true).multiple(true))]
+#[command(
+    group = ArgGroup::new("cluster").args(["address", "join_token"]).required(true).multiple(true)
+)]
 pub struct MemberInitArgs {
     /// IP address or host name of this machine, as the other machines reach it.
     ///

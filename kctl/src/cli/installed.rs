@@ -12,7 +12,11 @@ pub struct InstalledArgs {
     ///
     /// What works with the running Kong but would break with that version is an error. So is a name
     /// of a plugin or module that this version takes for its own. --name selects one plugin.
-    #[arg(long, conflicts_with_all = SOURCE_ONLY, conflicts_with_all = ["no_lint", "against_cluster"])]
+    #[arg(
+        long,
+        conflicts_with_all = SOURCE_ONLY,
+        conflicts_with_all = ["no_lint", "against_cluster"]
+    )]
     pub installed: bool,
     /// With --installed: check only this group. Default: all groups.
     #[arg(long, conflicts_with = "reference", add = complete::groups())]
@@ -36,7 +40,8 @@ pub(super) const SOURCE_ONLY: [&str; 13] = [
     "nginx",
 ];
 
-/// Makes the source optional with `--installed`. Its field needs a value, which nothing reads then.
+/// Makes the source argument optional with `--installed`. Its field is no `Option`, so it gets the
+/// default ".", which nothing reads.
 pub(super) fn source_unless_installed(arg: Arg) -> Arg {
     if arg.get_id() != "reference" {
         return arg;

@@ -60,7 +60,7 @@ pub struct NodesArgs {
     #[arg(required = true, add = complete::nodes())]
     pub nodes: Vec<String>,
     #[command(flatten)]
-    pub why: ImmediateArgs,
+    pub change: ImmediateArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -80,7 +80,7 @@ pub struct DecommissionArgs {
     #[arg(long, conflicts_with_all = ["attest", "keep_plugins"])]
     pub cancel: bool,
     #[command(flatten)]
-    pub why: ImmediateArgs,
+    pub change: ImmediateArgs,
     /// Return at once; do not wait for the node.
     #[arg(long)]
     pub detach: bool,

@@ -63,7 +63,7 @@ pub enum OperationCommand {
     /// The operation ends as partial (exit code 3). The node catches up when it is back.
     Excuse {
         #[command(flatten)]
-        step_in: InterventionArgs,
+        intervention: InterventionArgs,
         /// Node to leave out.
         #[arg(long, value_name = "NODE", add = complete::nodes())]
         node: String,
@@ -82,7 +82,7 @@ pub struct InterventionArgs {
     #[arg(add = complete::operations(complete::Operations::Running))]
     pub id: String,
     #[command(flatten)]
-    pub why: ImmediateArgs,
+    pub change: ImmediateArgs,
     /// UUID of the request. A retry with the same UUID changes nothing twice.
     #[arg(long, value_name = "UUID")]
     pub request_id: Option<String>,
@@ -91,7 +91,7 @@ pub struct InterventionArgs {
 #[derive(Clone, Debug, Args)]
 pub struct FollowArgs {
     #[command(flatten)]
-    pub step_in: InterventionArgs,
+    pub intervention: InterventionArgs,
     /// Return at once; do not watch the operation.
     #[arg(long)]
     pub detach: bool,

@@ -63,8 +63,15 @@ pub enum PluginCommand {
     /// Without a target, it changes the nodes that have the plugin. kctl resolves the dependencies
     /// again and rewrites --lock.
     #[command(
-        mut_arg("reference", |arg| arg.value_name("NAME[@VERSION]").help("The installed plugin. Default version: the newest").long_help(None).add(complete::plugins())),
-        mut_arg("dependencies", |arg| arg.help("More installed plugins to upgrade in the same reload; or rocks, archives or directories with Lua modules").long_help(None))
+        mut_arg("reference", |arg| arg
+            .value_name("NAME[@VERSION]")
+            .help("The installed plugin. Default version: the newest")
+            .long_help(None)
+            .add(complete::plugins())),
+        mut_arg("dependencies", |arg| arg
+            .help("More installed plugins to upgrade in the same reload; \
+                   or rocks, archives or directories with Lua modules")
+            .long_help(None))
     )]
     Upgrade(Box<InstallArgs>),
     /// Install in one group the release that another group runs.
@@ -139,7 +146,7 @@ pub struct PackArgs {
     #[command(flatten)]
     pub source: SourceArgs,
     #[command(flatten)]
-    pub judge: LintPolicyArgs,
+    pub linter: LintPolicyArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -250,7 +257,7 @@ pub struct LintArgs {
     #[command(flatten)]
     pub source: SourceArgs,
     #[command(flatten)]
-    pub judge: LintPolicyArgs,
+    pub linter: LintPolicyArgs,
     /// Show notes too.
     #[arg(long)]
     pub notes: bool,
@@ -279,7 +286,7 @@ pub struct InstallArgs {
     #[arg(long)]
     pub force_config: bool,
     #[command(flatten)]
-    pub judge: LintPolicyArgs,
+    pub linter: LintPolicyArgs,
     #[command(flatten)]
     pub method: MethodArgs,
     /// Replace copies that were put on nodes without kctl.
@@ -291,7 +298,13 @@ pub struct InstallArgs {
     ///
     /// Agents keep settings that the file already has, and delete their own when the plugin is
     /// removed. Default: as for the installed release.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     pub set_nginx: Option<bool>,
     #[command(flatten)]
     pub target: TargetArgs,

@@ -63,10 +63,16 @@ pub struct PromoteArgs {
     /// Write the nginx settings that the plugin needs into kong.conf.
     ///
     /// Default: as for the installed release if that needs some, else as in the group of --from.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     pub set_nginx: Option<bool>,
     #[command(flatten)]
-    pub judge: LintPolicyArgs,
+    pub linter: LintPolicyArgs,
     #[command(flatten)]
     pub method: MethodArgs,
     #[command(flatten)]

@@ -26,7 +26,13 @@ pub struct RocksArgs {
     #[arg(long, value_name = "FILE", help_heading = "Rocks")]
     pub lock: Option<PathBuf>,
     /// Dependency that the nodes have already; kctl neither checks nor packs it. Repeatable.
-    #[arg(long, value_name = "ROCK", value_delimiter = ',', value_parser = parse_provided_name, help_heading = "Rocks")]
+    #[arg(
+        long,
+        value_name = "ROCK",
+        value_delimiter = ',',
+        value_parser = parse_provided_name,
+        help_heading = "Rocks"
+    )]
     pub provided: Vec<String>,
 }
 

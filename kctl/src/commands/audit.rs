@@ -37,6 +37,13 @@ struct ChainEnd {
     head: String,
 }
 
+impl ChainEnd {
+    fn matches(&self, last_number: u64, head: &str) -> bool {
+        // An empty chain has no hash to compare.
+        self.count == last_number && (self.count == 0 || self.head == head)
+    }
+}
+
 /// Verifying a file needs no control plane, and so does not call `ctx`.
 pub async fn run(
     printer: &Printer,
@@ -105,12 +112,10 @@ fn verify_and_print(
     let first = records.first().map_or(0, |record| record.seq);
     let last = records.last().map_or(0, |record| record.seq);
     let head = head.map(|h| h.to_string()).unwrap_or_default();
-    if let Some(ChainEnd {
-        count,
-        head: expected_head,
-    }) = expected_end
-        && (count != last || (count > 0 && expected_head != head))
+    if let Some(end) = expected_end
+        && !end.matches(last, &head)
     {
+        let count = end.count;
         return Err(chain_error(format!(
             "record {last} is not the control plane's newest record, {count}"
         ))

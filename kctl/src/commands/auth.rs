@@ -85,6 +85,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let token = read_token(args.token)?;
     // Parsing detects a mistyped token without a request.
     let parsed_token = token.parse()?;
+    // A URL may belong to another cluster than the current context, whose token must not be lost.
     let name = if names_cluster {
         context::choose_name_for_login(global, &endpoints[0], &parsed_token)?
     } else {

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 
-/// Fails with the worst severity that was found.
+/// Fails with the worst severity that was found. `Severity` sorts errors first.
 fn fail_on_findings(findings: &[Finding]) -> Outcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),

@@ -14,8 +14,8 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {
         group: args.group,
         hold: hold.into(),
-        reason: args.why.reason.text,
-        dry_run: args.why.dry_run,
+        reason: args.change.reason.text,
+        dry_run: args.change.dry_run,
         ..SetGroupRequest::default()
     };
 
@@ -35,8 +35,8 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
                 secret_fields: args.secret_fields,
                 signers: args.signed_by,
                 no_signers: args.no_signed_by,
-                reason: args.why.reason.text,
-                dry_run: args.why.dry_run,
+                reason: args.change.reason.text,
+                dry_run: args.change.dry_run,
                 ..SetGroupRequest::default()
             };
             set(ctx, request).await

@@ -48,8 +48,8 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
             follow,
             failed_only,
         } => intervention::follow(ctx, follow, Action::Retry { failed_only }).await,
-        OperationCommand::Excuse { step_in, node } => {
-            intervention::excuse(ctx, step_in, node).await
+        OperationCommand::Excuse { intervention, node } => {
+            intervention::excuse(ctx, intervention, node).await
         }
         OperationCommand::Abort(args) => intervention::follow(ctx, args, Action::Abort).await,
     }
@@ -62,13 +62,13 @@ fn id_argument(command: &mut OperationCommand) -> Option<(&mut String, Purpose)>
         OperationCommand::Status { id, .. } | OperationCommand::Logs { id, .. } => {
             Some((id, Purpose::Read))
         }
-        OperationCommand::Pause(step_in) | OperationCommand::Excuse { step_in, .. } => {
-            Some((&mut step_in.id, Purpose::Change))
+        OperationCommand::Pause(intervention) | OperationCommand::Excuse { intervention, .. } => {
+            Some((&mut intervention.id, Purpose::Change))
         }
         OperationCommand::Resume(follow)
         | OperationCommand::Promote(follow)
         | OperationCommand::Retry { follow, .. }
-        | OperationCommand::Abort(follow) => Some((&mut follow.step_in.id, Purpose::Change)),
+        | OperationCommand::Abort(follow) => Some((&mut follow.intervention.id, Purpose::Change)),
     }
 }
 

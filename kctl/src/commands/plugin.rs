@@ -61,13 +61,13 @@ pub async fn run(
             };
             source::run_without_cluster(
                 &args.source,
-                Some(args.judge.kong.unwrap_or_default()),
+                Some(args.linter.kong.unwrap_or_default()),
                 lint,
             )
             .await
         }
         PluginCommand::Pack(args) => {
-            let kong = Some(args.judge.kong.unwrap_or_default());
+            let kong = Some(args.linter.kong.unwrap_or_default());
             source::run_without_cluster(&args.source, kong, async |source| {
                 pack::run(printer, &args, source)
             })

@@ -61,7 +61,8 @@ pub(super) fn split_known_prefix<'v, 'a>(
 }
 
 impl<'a> Reader<'a, '_> {
-    /// The value of the expression at a token, and the token after it.
+    /// Evaluates the expression that begins at `at`. Returns its value and the index after it.
+    /// `depth` counts the expressions around it.
     pub(super) fn evaluate(&self, mut at: usize, depth: usize) -> (Value<'a>, usize) {
         let mut value = Vec::new();
         loop {
@@ -82,8 +83,8 @@ impl<'a> Reader<'a, '_> {
         }
     }
 
-    /// The arguments of the call whose parenthesis or string is at a token, each with its first
-    /// token.
+    /// Evaluates the arguments of a call. `open` is its parenthesis, or the string in `f "text"`.
+    /// Returns each value with the index of its first token.
     pub(super) fn evaluate_arguments(&self, open: usize, depth: usize) -> Vec<(Value<'a>, usize)> {
         let mut starts = Vec::new();
         match self.token(open) {
@@ -91,6 +92,8 @@ impl<'a> Reader<'a, '_> {
             Some(Token::Sign(b'(')) => starts.push(open + 1),
             _ => return Vec::new(),
         }
+
+        // `index_after` skips nested brackets, so only the commas of this call count.
         let mut at = open + 1;
         while at + 1 < self.index_after(open) && starts.len() < MAX_PIECES {
             if self.token(at) == Some(&Token::Sign(b',')) {
@@ -111,6 +114,7 @@ impl<'a> Reader<'a, '_> {
             Some(Token::Text(text)) => {
                 return (vec![Piece::Literal(text, self.place_of_text(at))], at_next);
             }
+            // `{ ... }`
             Some(Token::Sign(b'{')) if self.is_module_name(at + 1) => {
                 return (vec![Piece::FromModuleName], at_next);
             }
@@ -123,7 +127,7 @@ impl<'a> Reader<'a, '_> {
         self.apply_suffixes(value, name, at_next, depth)
     }
 
-    /// Applies the `.field`, `[key]`, `:method` and `(arguments)` from `at_next` on to `evaluate`.
+    /// Applies the `.field`, `[key]`, `:method` and `(arguments)` from `at_next` on to `value`.
     /// `name` is the last name before them, which a call needs to recognise `format`.
     fn apply_suffixes(
         &self,
@@ -135,6 +139,7 @@ impl<'a> Reader<'a, '_> {
         let mut is_method = false;
         loop {
             match (self.token(at_next), self.token(at_next + 1)) {
+                // `.field` or `:method`
                 (Some(Token::Sign(sign @ (b'.' | b':'))), Some(Token::Name(key))) => {
                     name = key;
                     is_method = *sign == b':';
@@ -143,10 +148,13 @@ impl<'a> Reader<'a, '_> {
                     }
                     at_next += 1;
                 }
+                // `["field"]`
                 (Some(Token::Sign(b'[')), Some(Token::Text(key))) => {
                     value = self.look_up_field(&value, key)
                 }
+                // `[expression]`, or a call with a table
                 (Some(Token::Sign(b'[' | b'{')), _) => value = derive_from([&value]),
+                // `(arguments)`, or a call with a string
                 (Some(Token::Sign(b'(') | Token::Text(_)), _) => {
                     let mut arguments = Vec::new();
                     if is_method {
@@ -187,6 +195,7 @@ impl<'a> Reader<'a, '_> {
     ) -> Value<'a> {
         let is_format = name.ends_with("format") || name.ends_with("fmt");
         match (function.as_slice(), arguments.split_first()) {
+            // `require "constants"` returns a table of that file.
             ([Piece::Loader], Some((module, _))) => match split_known_prefix(module) {
                 (module, None) => vec![self.file_of(&module).map_or(Piece::Unknown, Piece::Table)],
                 _ => vec![Piece::Unknown],
@@ -200,7 +209,7 @@ impl<'a> Reader<'a, '_> {
     }
 }
 
-/// The result of an unknown operation on these values.
+/// The result of an unknown operation on these values. kctl keeps only whether it depends on `...`.
 fn derive_from<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> Value<'a> {
     let is_derived = values
         .into_iter()

@@ -1,5 +1,5 @@
 //! Reads the Lua files of a package token by token, and finds the expressions that name modules or
-//! the plugin.
+//! the plugin. [`super::rename`] edits them for `--as`.
 //!
 //! It knows scopes but no control flow: a variable has the value of the nearest assignment above.
 //! [`super::expression`] evaluates the expressions. In this file, `at` is the index of a token.
@@ -120,15 +120,20 @@ struct PendingAssignment<'a> {
     value: Value<'a>,
 }
 
+/// The state of one pass over one file.
 pub(super) struct Reader<'a, 'f> {
     chunks: &'a [Chunk<'a>],
+    /// The index in `chunks` of the file to read.
     pub file: usize,
+    /// The table fields of all files, from the previous pass.
     pub fields: &'f TableFields<'a>,
+    /// The open scopes, the innermost last. The first is the file itself.
     scopes: Vec<Scope<'a>>,
     pending: Vec<PendingAssignment<'a>>,
     /// Variables of a `for` whose block has not begun.
     loop_variables: Vec<&'a str>,
     names: Names<'a>,
+    /// The table fields that this file sets, for the next pass.
     own_fields: TableFields<'a>,
 }
 
@@ -267,17 +272,16 @@ impl<'a, 'f> Reader<'a, 'f> {
     }
 
     fn close_scope(&mut self) {
-        let is_nested = self.scopes.len() > 1;
-        let Some(Scope {
-            kind: ScopeKind::Table,
-            mut values,
-        }) = self.scopes.pop_if(|_| is_nested)
-        else {
+        // The scope of the file stays open, even after an `end` too many.
+        if self.scopes.len() <= 1 {
             return;
-        };
+        }
         // A table with `fields` is a schema.
-        if values.contains_key("fields") {
-            self.names.plugin.extend(values.remove("name"));
+        if let Some(mut scope) = self.scopes.pop()
+            && scope.kind == ScopeKind::Table
+            && scope.values.contains_key("fields")
+        {
+            self.names.plugin.extend(scope.values.remove("name"));
         }
     }
 
@@ -303,7 +307,8 @@ impl<'a, 'f> Reader<'a, 'f> {
                 Some(Token::Name(_) | Token::Sign(b'.' | b':'))
             )
         };
-        let open = at + 1 + (at + 1..).take(MAX_NAME_TOKENS).take_while(is_name).count();
+        let name_length = (at + 1..).take(MAX_NAME_TOKENS).take_while(is_name).count();
+        let open = at + 1 + name_length;
         let parameters = self.read_name_list(open + 1);
         let name = match (
             self.token_before(at, 3),
@@ -319,7 +324,9 @@ impl<'a, 'f> Reader<'a, 'f> {
 
         let first = parameters.first().copied();
         self.open_scope(ScopeKind::Function, parameters);
-        if let (Some(name), Some(first)) = (name, first) {
+        if let Some(name) = name
+            && let Some(first) = first
+        {
             self.bind(first, Binding::Declare, vec![Piece::Parameter(name)]);
         }
     }
@@ -333,14 +340,15 @@ impl<'a, 'f> Reader<'a, 'f> {
         }
     }
 
+    /// Reads `key = value`, which sets a variable or a field. `at` is the `=`.
     fn read_assignment(&mut self, at: usize) {
         let Some(Token::Name(key)) = self.token_before(at, 1) else {
             return;
         };
         let (value, end) = self.evaluate(at + 1, 0);
-        if key.replace('_', "").eq_ignore_ascii_case("pluginname")
-            || key.trim_start_matches('_') == "NAME"
-        {
+        let is_name_constant = key.replace('_', "").eq_ignore_ascii_case("pluginname")
+            || key.trim_start_matches('_') == "NAME";
+        if is_name_constant {
             self.names.plugin.push(value.clone());
         }
 
@@ -401,11 +409,11 @@ impl<'a, 'f> Reader<'a, 'f> {
             _ => return,
         };
         let arguments = self.evaluate_arguments(at + 1, 0);
-        if position > 0
-            && !arguments
-                .first()
-                .is_some_and(|(function, _)| is_loader(function))
-        {
+        let is_protected_call = position > 0;
+        let protects_loader = arguments
+            .first()
+            .is_some_and(|(function, _)| is_loader(function));
+        if is_protected_call && !protects_loader {
             return;
         }
         let Some((value, at)) = arguments.into_iter().nth(position) else {

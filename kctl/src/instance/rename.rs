@@ -1,10 +1,15 @@
-//! Moves a plugin's modules to another name, and changes the strings that refer to them.
+//! Renames a plugin for `--as`: moves its modules from `kong.plugins.OLD` to `kong.plugins.NEW`,
+//! and changes the strings that refer to them.
 //!
 //! 1. Reject a plugin that computes its module names in a way that kctl cannot follow.
 //! 2. Collect the edits: `kong.plugins.OLD` in strings, and constants that are the old name.
 //! 3. Decide which libraries move. A library is a module outside the plugin's directory. It stays
 //!    shared between instances, unless it refers to the plugin; then the instance gets a copy.
 //! 4. Apply the edits, and read the result again to check that every `require` is as expected.
+//!
+//! [`super::reader`] supplies the argument of each `require` as a list of [`Piece`]s. For
+//! `"kong.plugins.acl." .. name`, that is a literal and an unknown piece. The literals before the
+//! first other piece are the name's *known prefix*. A `file` is an index into the package's files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +24,14 @@ use super::{Changes, edit_module, rebuild, unsupported, wrap};
 const ROOT: &str = "kong.plugins.";
 /// The directory in the instance for modules that lay beside the plugin.
 const MOVED_LIBRARIES_DIR: &str = "_modules";
-const CANNOT_FOLLOW_HINT: &str = "write the module's name as a string that begins with kong.plugins.NAME, or derive it from `...`";
+const CANNOT_FOLLOW_HINT: &str = "write the module's name as a string that begins with \
+    kong.plugins.NAME, or derive it from `...`";
 
 /// (path relative to a Lua root, content)
 type Files = Vec<(String, Vec<u8>)>;
 type Edits = BTreeMap<Place, Edit>;
 
+/// Replaces bytes at a [`Place`] in a source file.
 struct Edit {
     bytes_to_delete: usize,
     new_text: String,
@@ -49,31 +56,32 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     };
 
     renamer.ensure_names_can_be_followed()?;
+    renamer.ensure_own_files_can_move()?;
     // Try to change the constants with the plugin's name too. They stay if one of them also names
     // something that keeps its name, such as a shared dictionary.
     let renamed = renamer
         .apply(renamer.edit_constants())
         .or_else(|_| renamer.apply(Edits::new()))?;
 
+    // Keep track of the user's path for each file, so that messages can name it.
     for (placed, _) in &mut loaded.origins {
         if let Some(file) = files.iter().position(|(path, _)| path == placed) {
             placed.clone_from(&renamed[file].0);
         }
     }
-    let original = changes
-        .original
-        .or_else(|| Some(old.to_owned()))
-        .filter(|name| name != new.as_str());
+
+    // An instance of an instance keeps the first original. Renamed back, it is no instance.
+    let first_name = changes.original.unwrap_or_else(|| old.to_owned());
+    let original = (first_name != new.as_str()).then_some(first_name);
     let changes = Changes {
         original,
         ..changes
     };
-    let package = rebuild(&package, new, renamed)
-        .and_then(|new| edit_module(&new, "handler", |s| wrap::wrap_handler(s, &changes)));
-    Ok(LoadedPackage {
-        package: package?,
-        ..loaded
-    })
+    let package = rebuild(&package, new, renamed)?;
+    let package = edit_module(&package, "handler", |source| {
+        wrap::wrap_handler(source, &changes)
+    })?;
+    Ok(LoadedPackage { package, ..loaded })
 }
 
 /// The package without the code that an earlier `--as` or `--priority` added.
@@ -85,9 +93,11 @@ fn remove_wrappers(package: &Package) -> Result<Package, Fault> {
 struct Renamer<'a> {
     old: &'a str,
     new: &'a str,
-    /// How many of the files are the plugin's own; the modules beside it follow.
+    /// How many of the files are the plugin's own; the libraries follow.
     own_file_count: usize,
+    /// The path, source and tokens of each file.
     chunks: &'a [Chunk<'a>],
+    /// For each file, the expressions that may contain the plugin's name.
     names: Vec<Names<'a>>,
     /// Each file's path in the package, and its path in the user's sources.
     origins: &'a [(String, String)],
@@ -95,33 +105,41 @@ struct Renamer<'a> {
 
 impl<'a> Renamer<'a> {
     /// All arguments of `require`, each with the number of its file.
-    fn modules(&self) -> impl Iterator<Item = (usize, &Argument<'a>)> {
+    fn required_modules(&self) -> impl Iterator<Item = (usize, &Argument<'a>)> {
         self.names
             .iter()
             .enumerate()
             .flat_map(|(file, names)| names.modules.iter().map(move |m| (file, m)))
     }
 
+    fn is_library(&self, file: usize) -> bool {
+        file >= self.own_file_count
+    }
+
+    /// Whether the module is `kong.plugins.OLD` or below it.
     fn is_own(&self, module: &str) -> bool {
         self.find_mentions(module.as_bytes()).next() == Some(ROOT.len())
     }
 
     /// Where a text has the old name, in `kong.plugins.NAME` or `kong/plugins/NAME`.
     fn find_mentions<'t>(&'t self, text: &'t [u8]) -> impl Iterator<Item = usize> + 't {
-        let is_word = |at: usize| {
-            text.get(at)
-                .is_some_and(|b| b.is_ascii_alphanumeric() || b"_-".contains(b))
+        (ROOT.len()..text.len()).filter(move |offset| self.is_mention_at(text, *offset))
+    }
+
+    /// Whether the old name is at `offset`, after [`ROOT`], and not as a part of a longer name.
+    fn is_mention_at(&self, text: &[u8], offset: usize) -> bool {
+        let is_name_byte = |index: usize| {
+            text.get(index)
+                .is_some_and(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte))
         };
-        (ROOT.len()..text.len()).filter(move |at| {
-            let start = at - ROOT.len();
-            let root = text[start..*at]
-                .iter()
-                .map(|&byte| if byte == b'/' { b'.' } else { byte });
-            root.eq(ROOT.bytes())
-                && text[*at..].starts_with(self.old.as_bytes())
-                && !is_word(at + self.old.len())
-                && !start.checked_sub(1).is_some_and(is_word)
-        })
+        let start = offset - ROOT.len();
+        let dotted_root = text[start..offset]
+            .iter()
+            .map(|&byte| if byte == b'/' { b'.' } else { byte });
+        dotted_root.eq(ROOT.bytes())
+            && text[offset..].starts_with(self.old.as_bytes())
+            && !is_name_byte(offset + self.old.len())
+            && !start.checked_sub(1).is_some_and(is_name_byte)
     }
 
     /// The file as the user knows it, with the line of a token.
@@ -147,19 +165,27 @@ impl<'a> Renamer<'a> {
 
     /// Rejects names that may be the plugin's, but that no edit of a string changes.
     fn ensure_names_can_be_followed(&self) -> Result<(), Fault> {
-        for (file, module) in self.modules() {
+        for (file, module) in self.required_modules() {
             let (prefix, Some(next)) = split_known_prefix(&module.value) else {
                 continue;
             };
+            // The known prefix ends too early to tell, as in `"kong.plugins." .. name`.
             let may_be_own =
                 format!("{ROOT}{}", self.old).starts_with(&prefix) && !self.is_own(&prefix);
             // A library loads what its caller names, and the caller's strings are changed.
-            let is_library = file >= self.own_file_count && prefix.is_empty();
-            if may_be_own && !is_library && *next != Piece::FromModuleName {
+            let is_named_by_caller = self.is_library(file) && prefix.is_empty();
+            // A name that is derived from `...` changes by itself when the file moves.
+            let follows_file = *next == Piece::FromModuleName;
+            if may_be_own && !is_named_by_caller && !follows_file {
                 return Err(self.cannot_follow_error(file, module));
             }
         }
+        Ok(())
+    }
 
+    /// Rejects a plugin whose name also decides a shared dictionary, or is in a file that kctl
+    /// cannot edit.
+    fn ensure_own_files_can_move(&self) -> Result<(), Fault> {
         for (file, chunk) in self.chunks.iter().enumerate().take(self.own_file_count) {
             let error_at = |token, why: &str, hint| {
                 unsupported(
@@ -179,6 +205,7 @@ impl<'a> Renamer<'a> {
                     "write the dictionary's name as a string",
                 ));
             }
+
             // A C module has its name compiled into its entry point.
             let is_native = chunk.path.ends_with(".so")
                 && chunk.source.windows(8).any(|bytes| bytes == b"luaopen_");
@@ -192,6 +219,7 @@ impl<'a> Renamer<'a> {
         Ok(())
     }
 
+    /// The edit that replaces the old name at `place` with the new one.
     fn replacement(&self, place: Place) -> (Place, Edit) {
         let edit = Edit {
             bytes_to_delete: self.old.len(),
@@ -209,7 +237,7 @@ impl<'a> Renamer<'a> {
             .flat_map(|names| &names.plugin);
         let places = values.filter_map(|value| match value.as_slice() {
             [Piece::Literal(text, place)] if *text == self.old => {
-                place.filter(|place| place.file < self.own_file_count)
+                place.filter(|place| !self.is_library(place.file))
             }
             _ => None,
         });
@@ -237,7 +265,7 @@ impl<'a> Renamer<'a> {
             }
         }
 
-        for (_, module) in self.modules() {
+        for (_, module) in self.required_modules() {
             if self.is_own(&split_known_prefix(&module.value).0)
                 && let Some(place) = self.find_old_name(&module.value)
             {
@@ -249,6 +277,7 @@ impl<'a> Renamer<'a> {
 
     /// Finds the literal that supplies OLD in a computed `kong.plugins.OLD…`.
     fn find_old_name(&self, pieces: &[Piece<'_>]) -> Option<Place> {
+        // Skip as many bytes of the literals as `kong.plugins.` has.
         let mut offset = ROOT.len();
         for piece in pieces {
             let Piece::Literal(text, place) = piece else {
@@ -277,36 +306,42 @@ impl<'a> Renamer<'a> {
         file_of(self.chunks, &name)
     }
 
-    /// Finds the extra modules that each instance needs its own copy of: edited modules, and
-    /// modules that require them.
-    fn find_libraries_to_move(&self, edits: &Edits) -> Result<BTreeSet<usize>, Fault> {
+    /// Finds the libraries that each instance needs its own copy of: those that are edited, and
+    /// those that require the plugin or another such library.
+    fn find_libraries_to_move(&self, edits: &Edits) -> BTreeSet<usize> {
         let mut moved: BTreeSet<usize> = edits
             .keys()
             .map(|place| place.file)
-            .filter(|file| *file >= self.own_file_count)
+            .filter(|file| self.is_library(*file))
             .collect();
         let requires: Vec<(usize, usize)> = self
-            .modules()
+            .required_modules()
             .filter_map(|(file, module)| Some((file, self.find_required_file(module)?)))
             .collect();
-        let must_move_too = |moved: &BTreeSet<usize>, &(file, target): &(usize, usize)| {
-            file >= self.own_file_count
-                && !moved.contains(&file)
-                && (target < self.own_file_count || moved.contains(&target))
-        };
-        while let Some((file, _)) = requires
-            .iter()
-            .find(|require| must_move_too(&moved, require))
-        {
-            moved.insert(*file);
-        }
 
-        // A name that is only partly known cannot be edited, so it must not reach a moved file.
-        for (file, module) in self.modules() {
+        // Each library that moves may take others along, so repeat until none is added.
+        loop {
+            let former_count = moved.len();
+            for &(file, required_file) in &requires {
+                let requires_moved_file =
+                    !self.is_library(required_file) || moved.contains(&required_file);
+                if self.is_library(file) && requires_moved_file {
+                    moved.insert(file);
+                }
+            }
+            if moved.len() == former_count {
+                return moved;
+            }
+        }
+    }
+
+    /// A name that is only partly known cannot be edited, so it must not reach a moved library.
+    fn ensure_no_computed_name_reaches(&self, moved: &BTreeSet<usize>) -> Result<(), Fault> {
+        for (file, module) in self.required_modules() {
             let path_prefix = match split_known_prefix(&module.value) {
                 (prefix, Some(_)) if !prefix.is_empty() => prefix.replace('.', "/"),
-                // A name relative to the module's own.
-                (_, Some(Piece::FromModuleName)) if file >= self.own_file_count => {
+                // A name relative to the library's own may reach all of its top directory.
+                (_, Some(Piece::FromModuleName)) if self.is_library(file) => {
                     self.chunks[file].path.split(['/', '.']).take(1).collect()
                 }
                 _ => continue,
@@ -318,93 +353,107 @@ impl<'a> Renamer<'a> {
                 return Err(self.cannot_follow_error(file, module));
             }
         }
-        Ok(moved)
+        Ok(())
     }
 
     /// Renames the modules and applies `edits`. Returns the files of the instance in their original
     /// order.
     fn apply(&self, mut edits: Edits) -> Result<Files, Fault> {
         edits.extend(self.edit_module_names());
-        let moved = self.find_libraries_to_move(&edits)?;
-        let is_moved = |module: &Argument<'_>| {
-            self.find_required_file(module)
-                .is_some_and(|file| moved.contains(&file))
-        };
-        let moved_prefix = format!("{ROOT}{}.{MOVED_LIBRARIES_DIR}.", self.new);
-        for (file, module) in self.modules().filter(|(_, module)| is_moved(module)) {
-            let start = Place {
-                file,
-                byte: self.chunks[file].spans[module.at].bytes.start,
-            };
-            let (place, new_text) =
-                match (&self.chunks[file].tokens[module.at], module.value.first()) {
-                    // The prefix goes inside a string, and in front of any other expression.
-                    (Token::Text(_), Some(Piece::Literal(_, Some(place)))) => {
-                        (*place, moved_prefix.clone())
-                    }
-                    _ => (start, format!("\"{moved_prefix}\" .. ")),
-                };
-            edits.insert(
-                place,
-                Edit {
-                    bytes_to_delete: 0,
-                    new_text,
-                },
-            );
+        let moved = self.find_libraries_to_move(&edits);
+        self.ensure_no_computed_name_reaches(&moved)?;
+        for (file, module) in self.required_modules() {
+            if self.is_moved(module, &moved) {
+                let (place, edit) = self.prepend_moved_prefix(file, module);
+                edits.insert(place, edit);
+            }
         }
 
-        let rewrite_file = |(file, chunk): (usize, &Chunk<'_>)| {
-            let path = match chunk
-                .path
-                .strip_prefix(&format!("kong/plugins/{}/", self.old))
-            {
-                Some(rest) => format!("kong/plugins/{}/{rest}", self.new),
-                None if moved.contains(&file) => moved_prefix.replace('.', "/") + chunk.path,
-                None => chunk.path.to_owned(),
-            };
-            (path, apply_edits(chunk.source, file, &edits))
-        };
-        let files: Files = self.chunks.iter().enumerate().map(rewrite_file).collect();
-
-        self.verify_edits(&files, |module| match split_known_prefix(&module.value).0 {
-            name if self.is_own(&name) => name.replacen(
-                &format!("{ROOT}{}", self.old),
-                &format!("{ROOT}{}", self.new),
-                1,
-            ),
-            name if is_moved(module) => format!("{moved_prefix}{name}"),
-            name => name,
-        })?;
+        let mut files = Files::new();
+        for (file, chunk) in self.chunks.iter().enumerate() {
+            let source = apply_edits(chunk.source, file, &edits);
+            files.push((self.new_path(file, &moved), source));
+        }
+        self.verify_edits(&files, &moved)?;
         Ok(files)
+    }
+
+    /// Whether an argument of `require` names one of the `moved` libraries.
+    fn is_moved(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> bool {
+        self.find_required_file(module)
+            .is_some_and(|file| moved.contains(&file))
+    }
+
+    /// The start of the new name of every moved library.
+    fn moved_prefix(&self) -> String {
+        format!("{ROOT}{}.{MOVED_LIBRARIES_DIR}.", self.new)
+    }
+
+    /// The edit with which a `require` finds a library at its new place.
+    fn prepend_moved_prefix(&self, file: usize, module: &Argument<'_>) -> (Place, Edit) {
+        let chunk = &self.chunks[file];
+        let moved_prefix = self.moved_prefix();
+        let start = Place {
+            file,
+            byte: chunk.spans[module.at].bytes.start,
+        };
+        // The prefix goes inside a string, and in front of any other expression.
+        let (place, new_text) = match (&chunk.tokens[module.at], module.value.first()) {
+            (Token::Text(_), Some(Piece::Literal(_, Some(place)))) => (*place, moved_prefix),
+            _ => (start, format!("\"{moved_prefix}\" .. ")),
+        };
+        let edit = Edit {
+            bytes_to_delete: 0,
+            new_text,
+        };
+        (place, edit)
+    }
+
+    fn new_path(&self, file: usize, moved: &BTreeSet<usize>) -> String {
+        let path = self.chunks[file].path;
+        match path.strip_prefix(&format!("kong/plugins/{}/", self.old)) {
+            Some(rest) => format!("kong/plugins/{}/{rest}", self.new),
+            None if moved.contains(&file) => self.moved_prefix().replace('.', "/") + path,
+            None => path.to_owned(),
+        }
+    }
+
+    /// The known prefix that an argument of `require` must have after the edits.
+    fn expected_name(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> String {
+        let (name, _) = split_known_prefix(&module.value);
+        if self.is_own(&name) {
+            let old_root = format!("{ROOT}{}", self.old);
+            let new_root = format!("{ROOT}{}", self.new);
+            name.replacen(&old_root, &new_root, 1)
+        } else if self.is_moved(module, moved) {
+            format!("{}{name}", self.moved_prefix())
+        } else {
+            name
+        }
     }
 
     /// Reads the edited files again: each `require` must name the expected module, and each
     /// dictionary the same one.
-    fn verify_edits(
-        &self,
-        files: &Files,
-        expected: impl Fn(&Argument<'_>) -> String,
-    ) -> Result<(), Fault> {
+    fn verify_edits(&self, files: &Files, moved: &BTreeSet<usize>) -> Result<(), Fault> {
         let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
         let names = read(&chunks);
         let mut new_names = names
             .iter()
             .flat_map(|names| &names.modules)
             .map(|module| split_known_prefix(&module.value).0);
-        if let Some((file, module)) = self
-            .modules()
-            .find(|(_, module)| new_names.next() != Some(expected(module)))
-        {
-            return Err(self.cannot_follow_error(file, module));
+        for (file, module) in self.required_modules() {
+            if new_names.next() != Some(self.expected_name(module, moved)) {
+                return Err(self.cannot_follow_error(file, module));
+            }
         }
 
         let dicts = |chunk: &Chunk<'_>| Scan::of(chunk.source).dicts;
-        match self
+        let file_with_other_dicts = self
             .chunks
             .iter()
             .zip(&chunks)
-            .position(|(old, new)| old.source != new.source && dicts(old) != dicts(new))
-        {
+            .position(|(old, new)| old.source != new.source && dicts(old) != dicts(new));
+        match file_with_other_dicts {
             None => Ok(()),
             Some(file) => Err(unsupported(
                 format!(
@@ -417,6 +466,7 @@ impl<'a> Renamer<'a> {
     }
 }
 
+/// Returns `source` with those of the `edits` that are in this file.
 fn apply_edits(source: &[u8], file: usize, edits: &Edits) -> Vec<u8> {
     let mut result = Vec::new();
     let mut copied_up_to = 0;

@@ -1,8 +1,18 @@
-//! Sets a field of the table that a module returns, however the module builds that table: the whole
-//! source becomes a function, and the code after it changes the result.
+//! Sets a handler's PRIORITY or a schema's name, for `--priority` and `--as`.
 //!
-//! These texts are part of releases. Another text gives other digests, and hides the changes of
-//! installed instances.
+//! A module may build its table in any way. So its whole source becomes a function, and the code
+//! after it changes the result:
+//!
+//! ```lua
+//! local as_written = function(...) ORIGINAL SOURCE
+//! end
+//! local handler = as_written(...)
+//! handler.PRIORITY = 900
+//! return handler
+//! ```
+//!
+//! Do not change the texts below. They are part of the digests of releases, and kctl recognises
+//! the wrappers of installed instances by them.
 
 use kctl_shared::name::PluginName;
 
@@ -10,11 +20,15 @@ use super::Changes;
 
 /// Goes on the first line of the source, so that line numbers stay.
 const HEAD: &str = "local as_written = function(...) ";
-const PRIORITY: &str = "\nend\n\n-- Added by kctl for --priority.\nlocal handler = as_written(...)\nhandler.PRIORITY = ";
+const PRIORITY: &str = "\nend\n\n-- Added by kctl for --priority.\n\
+    local handler = as_written(...)\n\
+    handler.PRIORITY = ";
 const PRIORITY_END: &str = "\nreturn handler\n";
 /// It copies the table, which may belong to a module that other plugins use too.
-const NAME: &str = "\nend\n\n-- Added by kctl for --as.\nlocal schema = {}\n\
-                    for key, value in pairs(as_written(...)) do schema[key] = value end\nschema.name = \"";
+const NAME: &str = "\nend\n\n-- Added by kctl for --as.\n\
+    local schema = {}\n\
+    for key, value in pairs(as_written(...)) do schema[key] = value end\n\
+    schema.name = \"";
 const NAME_END: &str = "\"\nreturn schema\n";
 const ORIGINAL: &str = "\n-- Added by kctl for --as: this is an instance of ";
 
@@ -60,6 +74,7 @@ fn add_wrapper(source: &[u8], tail: &str) -> Vec<u8> {
     [before, HEAD.as_bytes(), code, tail.as_bytes()].concat()
 }
 
+/// The reverse of [`add_wrapper`]. Also returns the value between `open` and `close` in the tail.
 fn strip_wrapper<T: std::str::FromStr>(
     source: &[u8],
     open: &str,

@@ -1,4 +1,5 @@
-//! Lints one package: builds the job for the isolated child, and makes a report of its messages.
+//! Lints one package: builds the job for the isolated child process that runs the plugin's Lua, and
+//! makes a report of that child's messages.
 
 use kctl_package::{KnownKong, LoadedPackage};
 use kctl_shared::codes::Code;
@@ -30,12 +31,14 @@ pub fn check_package(
     kong: &KnownKong,
     policies: &[Policy],
 ) -> std::io::Result<LintReport> {
+    // A Go plugin is checked as a Lua plugin with the same priority, phases and schema.
     if let Some(lua) = go_plugin::as_lua(loaded) {
         return Ok(LintReport {
             digest: loaded.package.digest().to_string(),
             ..check_package(&lua, kong, policies)?
         });
     }
+
     let package = &loaded.package;
     let (job, bytes) = build_job(loaded, kong);
     let output = child::run(&Job::Plugin(job.clone()), &bytes)?;
@@ -140,7 +143,7 @@ fn user_path(loaded: &LoadedPackage, key: &str) -> String {
 }
 
 /// The module names that a file outside the plugin may have, with each of its parent directories as
-/// the Lua root.
+/// the Lua root. `lib/resty/x.lua` gives `lib.resty.x`, `resty.x` and `x`, each with the file.
 fn list_possible_modules(file: &str) -> Vec<(String, String)> {
     let Some(stem) = file.strip_suffix(".lua") else {
         return Vec::new();

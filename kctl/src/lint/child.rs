@@ -1,4 +1,5 @@
-//! Runs each job in its own process, and reports how that process ended.
+//! Runs a job of the linter in a child process, because it loads untrusted Lua, and reports how
+//! that process ended. This is the parent's side; the child's is [`super::isolated`].
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command, Stdio};

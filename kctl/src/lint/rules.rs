@@ -127,7 +127,8 @@ pub fn parse_policy(text: &str) -> Result<Policy, String> {
     };
     if rule.severity == Error && severity != Some(Error) {
         return Err(format!(
-            "{code} must stay an error because Kong itself refuses such a plugin; --no-lint skips the linter"
+            "{code} must stay an error because Kong itself refuses such a plugin; \
+             --no-lint skips the linter"
         ));
     }
     Ok(Policy {

@@ -59,19 +59,19 @@ impl<'a> Sources<'a> {
         let paths = [format!("{path}.lua"), format!("{path}/init.lua")];
         paths
             .iter()
-            .find_map(|w| self.scans.get_key_value(w.as_str()).map(|(key, _)| *key))
+            .find_map(|path| self.scans.get_key_value(path.as_str()).map(|(key, _)| *key))
     }
 
-    /// The files that the plugin cannot work without. A library may have functions and branches
-    /// that never run.
+    /// The files that the plugin cannot work without. A `require` inside a function counts only in
+    /// the plugin's own files, because a library may have functions that the plugin never calls.
     pub fn needed_files(&self) -> BTreeSet<&'a str> {
-        let own = self.module_prefix().replace('.', "/");
+        let plugin_dir = self.module_prefix().replace('.', "/");
         let mut needed = self.reachable_by(|file, require| {
             let is_unavoidable = !require.optional && !require.conditional;
-            is_unavoidable && (file.starts_with(&own) || !require.deferred)
+            is_unavoidable && (file.starts_with(&plugin_dir) || !require.deferred)
         });
         // Only a Kong with a database loads migrations.
-        needed.retain(|file| !file.starts_with(&format!("{own}migrations")));
+        needed.retain(|file| !file.starts_with(&format!("{plugin_dir}migrations")));
         needed
     }
 
@@ -97,7 +97,9 @@ impl<'a> Sources<'a> {
         let mut reachable = BTreeSet::new();
         let mut pending: Vec<&str> = ENTRY_POINTS
             .iter()
-            .filter_map(|e| self.find_file(&format!("{}{e}", self.module_prefix())))
+            .filter_map(|entry_point| {
+                self.find_file(&format!("{}{entry_point}", self.module_prefix()))
+            })
             .collect();
         while let Some(file) = pending.pop() {
             if reachable.insert(file) {
@@ -179,7 +181,8 @@ impl<'a> Sources<'a> {
                 continue;
             }
             let message = format!(
-                "ngx.shared.{} is nil unless nginx creates it: the plugin does not declare `nginx_http_lua_shared_dict = {0} 10m`",
+                "ngx.shared.{} is nil unless nginx creates it: the plugin does not declare \
+                 `nginx_http_lua_shared_dict = {0} 10m`",
                 dict.name
             );
             findings.push(RawFinding::at_line(
@@ -204,6 +207,7 @@ impl<'a> Sources<'a> {
             return None;
         }
 
+        // The user's sources have the module, but packing has left it out.
         if let Some((_, file)) = self.job.beside.iter().find(|(m, _)| m == module) {
             if self.job.known.has_module(module) || kong_includes(module) {
                 return Some((
@@ -216,7 +220,8 @@ impl<'a> Sources<'a> {
             return Some((
                 Code::MODULE_LEFT_OUT,
                 format!(
-                    "{module} is required, but {file} is outside the plugin's directory and is not packed"
+                    "{module} is required, but {file} is outside the plugin's directory and is \
+                     not packed"
                 ),
             ));
         }
@@ -230,6 +235,7 @@ impl<'a> Sources<'a> {
             return Some((rule, format!("{module} is required, but not packed")));
         }
 
+        // Of Kong's modules, only those inside another plugin are worth a finding.
         if module == "kong" || module.starts_with("kong.") {
             return match plugin_of(module) {
                 Some(name) if self.job.known.has_module(module) => Some((
@@ -244,6 +250,7 @@ impl<'a> Sources<'a> {
             };
         }
 
+        // What remains is a third-party library.
         match module {
             "ffi" => Some((Code::FFI, "ffi is required".to_owned())),
             _ if kong_includes(module) => None,
@@ -254,7 +261,8 @@ impl<'a> Sources<'a> {
             _ => Some((
                 Code::DEPENDENCY,
                 format!(
-                    "{module} is required, but Kong does not include it: nodes without it cannot load the plugin"
+                    "{module} is required, but Kong does not include it: \
+                     nodes without it cannot load the plugin"
                 ),
             )),
         }

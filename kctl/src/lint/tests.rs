@@ -1,6 +1,7 @@
 //! Checks tables of small plugins, modelled on real ones, against Kong's verdicts.
 //!
-//! The plugin is always called `p`. In the tables, an empty code means that nothing is reported.
+//! The plugin is always called `p`. Most tables have the version of Kong, Lua source, and the
+//! expected code. An empty code means that nothing is reported.
 
 mod doubt;
 
@@ -34,6 +35,7 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<RawFinding> {
         kong: KongTarget::parse(kong).unwrap(),
         known: KnownKong::new(kong, Arc::default()).unwrap(),
         files: headers.collect(),
+        // A module in the user's sources that was not packed, and a dictionary of the plugin's own.
         beside: vec![("resty.beside".into(), "lib/resty/beside.lua".into())],
         dicts: vec!["declared".into()],
     });
@@ -85,12 +87,14 @@ fn schema_errors(kong: &str, text: &str) -> Vec<String> {
 #[test]
 fn a_handler_gets_the_error_that_its_kong_would_report() {
     for (kong, text, expected) in [
+        // PRIORITY and VERSION, which Kong requires since 3.0.
         ("3.9", HANDLER, ""),
         ("3.9", "return { PRIORITY = 1, VERSION = 'v1.2' }", ""),
         ("3.9", "return { PRIORITY = -5, VERSION = '1.2.3-1' }", ""),
         (
             "3.9",
-            "local H = {} H.PRIORITY, H.VERSION = 1, '1' function H:access() error('no') end return H",
+            "local H = {} H.PRIORITY, H.VERSION = 1, '1' \
+             function H:access() error('no') end return H",
             "",
         ),
         (
@@ -123,6 +127,7 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
         ("2.8", "return { PRIORITY = 1 }", ""),
         ("2.8", "return {}", ""),
         ("2.8", "return { PRIORITY = 'high' }", "PRIORITY_INVALID"),
+        // Files that do not compile, throw, or return no table.
         ("3.9", "local H = { VERSION = '1' }", "HANDLER_INVALID"),
         ("3.9", "return 'handler'", "HANDLER_INVALID"),
         (
@@ -134,6 +139,7 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
         ("3.9", "error('boom')", "LOAD_ERROR"),
         ("3.9", "error({ code = 1 })", "LOAD_ERROR"),
         ("3.9", "local x = nil return x.y", "LOAD_ERROR"),
+        // While Kong loads a plugin, there is no request, timer or cache; dictionaries exist.
         (
             "3.9",
             "local h = ngx.req.get_headers() return {}",
@@ -155,10 +161,12 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
             "",
         ),
         ("3.9", "kong.cache:get('x') return {}", "LOAD_ERROR"),
+        // Code that would hang or end Kong.
         ("3.9", "while true do end", "LOAD_ENDLESS"),
         ("3.9", "while true do pcall(error) end", "LOAD_ENDLESS"),
         ("3.9", "os.exit(0)", "OS_EXIT"),
         ("3.9", "pcall(os.exit) return {}", "OS_EXIT"),
+        // Missing modules, and a module that requires itself.
         (
             "3.9",
             "require 'kong.plugins.p.gone' return {}",
@@ -175,11 +183,14 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
             "require 'kong.plugins.p.handler' return {}",
             "LOAD_ERROR",
         ),
+        // `response` excludes `body_filter`.
         (
             "3.9",
-            "local H = { PRIORITY = 1, VERSION = '1' } function H:response() end function H:body_filter() end return H",
+            "local H = { PRIORITY = 1, VERSION = '1' } \
+             function H:response() end function H:body_filter() end return H",
             "PHASES_CONFLICT",
         ),
+        // Unusual ways to write a handler.
         (
             "3.9",
             "return setmetatable({ VERSION = '1' }, { __index = { PRIORITY = 3 } })",
@@ -231,7 +242,8 @@ fn files_commands_and_variables_of_nodes_are_warnings() {
             "the file /etc/x.list",
         ),
         (
-            "local c = require('cjson').decode(assert(io.open('/etc/x.json')):read('*a')) local h = c.a.b",
+            "local c = require('cjson').decode(assert(io.open('/etc/x.json')):read('*a')) \
+             local h = c.a.b",
             "the file /etc/x.json",
         ),
         (
@@ -282,7 +294,8 @@ fn a_plugin_that_needs_a_file_of_the_node_is_still_checked() {
 #[test]
 fn base_plugin_can_be_extended_only_before_kong_3() {
     let class = "local Base = require 'kong.plugins.base_plugin' local H = Base:extend()\n\
-        function H:new() H.super.new(self, 'p') end function H:access(conf) H.super.access(self) end\n\
+        function H:new() H.super.new(self, 'p') end \
+        function H:access(conf) H.super.access(self) end\n\
         H.PRIORITY = 1000 return H";
     assert_eq!(handler_errors("3.9", class), ["BASE_PLUGIN_GONE"]);
     assert_eq!(handler_errors("2.8", class), NONE);
@@ -293,7 +306,8 @@ fn base_plugin_can_be_extended_only_before_kong_3() {
     assert_eq!(handler_errors("3.9", with_fallback), NONE);
     assert_eq!(handler_errors("2.8", with_fallback), NONE);
 
-    let throwing_constructor = "local H = require('kong.plugins.base_plugin'):extend() function H:new() error('x') end return H";
+    let throwing_constructor = "local H = require('kong.plugins.base_plugin'):extend() \
+        function H:new() error('x') end return H";
     assert_eq!(handler_errors("2.8", throwing_constructor), ["LOAD_ERROR"]);
 }
 
@@ -376,6 +390,7 @@ fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
         let code = text.replace("OLD", "'kong.tracing.propagation'");
         let code = code.replace("NEW", "'kong.observability.tracing.propagation'");
         let handler = format!("{code}\n{HANDLER}");
+        // Only the rows that require one of the plugin's own files get a real old.lua.
         let old = if text.contains("plugins.p.") {
             "require 'kong.tracing.propagation'"
         } else {
@@ -420,6 +435,7 @@ fn newer_modules_are_missing_in_older_versions() {
 
 #[test]
 fn plugins_cannot_reach_the_machine() {
+    // Each line tries to leave the sandbox or to exhaust memory, and must fail while loading.
     for text in [
         "assert(io.open('/etc/passwd'))",
         "assert(package.loadlib)('libc.so.6', 'system')",
@@ -455,11 +471,14 @@ fn plugins_cannot_reach_the_machine() {
     }
 }
 
-/// A schema whose `schema_with_config` has these fields.
+/// A schema whose `config` has these fields.
 fn schema_with_config(fields: &str) -> String {
     format!(
-        "local typedefs = require 'kong.db.schema.typedefs' return {{ name = 'p', fields = {{ {{ consumer = typedefs.no_consumer }}, \
-         {{ protocols = typedefs.protocols_http }}, {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
+        "local typedefs = require 'kong.db.schema.typedefs' \
+         return {{ name = 'p', fields = {{ \
+         {{ consumer = typedefs.no_consumer }}, \
+         {{ protocols = typedefs.protocols_http }}, \
+         {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
     )
 }
 
@@ -468,14 +487,19 @@ fn valid_config_fields_are_accepted() {
     for fields in [
         "",
         "{ a = { type = 'string', required = true, default = 'x', len_min = 0 } }",
-        "{ a = typedefs.url { required = true } }, { b = typedefs.header_name }, { c = typedefs.port { default = 80 } }",
-        "{ a = { type = 'array', elements = { type = 'string', one_of = { 'x', 'y' } }, default = { 'x' } } }",
-        "{ a = { type = 'map', keys = { type = 'string' }, values = { type = 'number' }, default = { x = 1 } } }",
-        "{ a = { type = 'record', fields = { { b = { type = 'integer', gt = 0, default = 5 } } } } }",
+        "{ a = typedefs.url { required = true } }, { b = typedefs.header_name }, \
+         { c = typedefs.port { default = 80 } }",
+        "{ a = { type = 'array', elements = { type = 'string', one_of = { 'x', 'y' } }, \
+         default = { 'x' } } }",
+        "{ a = { type = 'map', keys = { type = 'string' }, values = { type = 'number' }, \
+         default = { x = 1 } } }",
+        "{ a = { type = 'record', fields = { { b = { type = 'integer', gt = 0, \
+         default = 5 } } } } }",
         "{ a = { type = 'number', between = { 0, 10 }, default = 3 } }",
         "{ a = { type = 'string', match = '^x', custom_validator = function() return true end } }",
         "{ a = { type = 'set', elements = { type = 'integer' } } }",
-        "{ a = { type = 'string', referenceable = true, encrypted = true, description = 'ten letters or more' } }",
+        "{ a = { type = 'string', referenceable = true, encrypted = true, \
+         description = 'ten letters or more' } }",
     ] {
         assert_eq!(
             schema_errors("3.9", &schema_with_config(fields)),
@@ -521,6 +545,7 @@ fn invalid_config_fields_are_errors() {
 #[test]
 fn a_schema_must_have_the_form_that_its_kong_accepts() {
     for (kong, text, expected) in [
+        // The format from before Kong 1.0, which Kong 2 still converts.
         (
             "3.9",
             "return { no_consumer = true, fields = { a = { type = 'string' } } }",
@@ -529,7 +554,8 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
         ("3.9", "return { fields = {} }", "SCHEMA_OLD"),
         (
             "2.8",
-            "return { no_consumer = true, fields = { a = { type = 'string', func = function() end } } }",
+            "return { no_consumer = true, fields = { a = { type = 'string', \
+             func = function() end } } }",
             "",
         ),
         (
@@ -537,9 +563,11 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
             "return { fields = { a = { type = 'text' } } }",
             "SCHEMA_INVALID",
         ),
+        // The structure of the current format.
         (
             "3.9",
-            "return { name = 'p', no_consumer = true, fields = { { config = { type = 'record', fields = {} } } } }",
+            "return { name = 'p', no_consumer = true, \
+             fields = { { config = { type = 'record', fields = {} } } } }",
             "SCHEMA_INVALID",
         ),
         (
@@ -554,12 +582,14 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
         ),
         (
             "3.9",
-            "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } }, entity_checks = { { nonsense = {} } } }",
+            "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } }, \
+             entity_checks = { { nonsense = {} } } }",
             "SCHEMA_INVALID",
         ),
         (
             "3.9",
-            "return { name = 'p', fields = {}, entity_checks = { { at_least_one_of = { 'config.a' } } } }",
+            "return { name = 'p', fields = {}, \
+             entity_checks = { { at_least_one_of = { 'config.a' } } } }",
             "",
         ),
         ("3.9", "return { name = 'p' }", "SCHEMA_INVALID"),
@@ -568,29 +598,35 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
             "return { fields = { { config = { type = 'record', fields = {} } } } }",
             "SCHEMA_INVALID",
         ),
+        // Fields from libraries that the linter cannot see are no errors.
         (
             "3.9",
-            "return { name = 'p', fields = { { config = { type = 'record', fields = { { a = { type = 'string', \
-          default = require('some.lib').text } }, { b = { type = 'string', default = require('kong.constants').HEADERS.CONSUMER_ID } }, \
-          require('some.lib').field, { c = require('some.lib').typed } } } } } }",
+            "return { name = 'p', fields = { { config = { type = 'record', fields = { \
+             { a = { type = 'string', default = require('some.lib').text } }, \
+             { b = { type = 'string', default = require('kong.constants').HEADERS.CONSUMER_ID } }, \
+             require('some.lib').field, { c = require('some.lib').typed } } } } } }",
             "",
         ),
         (
             "3.9",
-            "local t = require('cjson').decode(require('some.lib').text()) return { name = 'p', fields = { { config = \
-          { type = 'record', fields = t.fields } } } }",
+            "local t = require('cjson').decode(require('some.lib').text()) \
+             return { name = 'p', fields = { { config = { type = 'record', \
+             fields = t.fields } } } }",
             "",
         ),
         ("3.9", "return 1", "SCHEMA_INVALID"),
         ("3.9", "local x = {}", "SCHEMA_INVALID"),
+        // `run_on` exists only in old versions.
         (
             "3.9",
-            "return { name = 'p', fields = { { run_on = require('kong.db.schema.typedefs').run_on_first } } }",
+            "return { name = 'p', fields = { \
+             { run_on = require('kong.db.schema.typedefs').run_on_first } } }",
             "LOAD_ERROR",
         ),
         (
             "1.5",
-            "return { name = 'p', fields = { { run_on = require('kong.db.schema.typedefs').run_on_first } } }",
+            "return { name = 'p', fields = { \
+             { run_on = require('kong.db.schema.typedefs').run_on_first } } }",
             "",
         ),
     ] {
@@ -604,7 +640,8 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
 
 #[test]
 fn daos_and_api_get_the_error_that_their_kong_would_report() {
-    let entity = "{ name = 'things', primary_key = { 'id' }, fields = { { id = { type = 'string', uuid = true, auto = true } }, \
+    let entity = "{ name = 'things', primary_key = { 'id' }, fields = { \
+        { id = { type = 'string', uuid = true, auto = true } }, \
         { consumer = { type = 'foreign', reference = 'consumers' } } } }";
     for (kong, file, text, expected) in [
         ("3.9", "daos.lua", format!("return {{ {entity} }}"), ""),
@@ -726,6 +763,7 @@ fn invalid_migrations_are_only_warnings() {
 
 #[test]
 fn the_scan_reports_each_problem_at_its_file_and_line() {
+    // The text begins with a line break, so `local H` is line 2. A bundled plugin has priority 900.
     let text = r#"
         local H = { PRIORITY = 900, VERSION = "1.0.0" }
         function H:access(conf)
@@ -854,7 +892,8 @@ fn undeclared_dictionaries_are_reported() {
         ("2.8", "kong_cassandra", false),
     ] {
         let text = format!(
-            "local dict = ngx.shared.{name}\ndict:set('a', 1)\nreturn {{ PRIORITY = 7001, VERSION = '1.0.0' }}"
+            "local dict = ngx.shared.{name}\n\
+             dict:set('a', 1)\nreturn {{ PRIORITY = 7001, VERSION = '1.0.0' }}"
         );
         let files = [("handler.lua", text.as_str()), ("schema.lua", SCHEMA)];
         assert_eq!(

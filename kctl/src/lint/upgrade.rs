@@ -35,6 +35,7 @@ impl UpgradeCheck<'_> {
         current_kong: Option<KongTarget>,
         group: &[&Package],
     ) -> std::io::Result<LintReport> {
+        // Lint the release together with the modules that it takes from other plugins.
         let borrowed_files = find_borrowed_files(package, group);
         let mut complete_package = package.clone();
         complete_package
@@ -116,6 +117,8 @@ impl UpgradeCheck<'_> {
             return;
         }
 
+        // The running version does not have this finding, or there is none to compare with. Only a
+        // comparison shows that the upgrade is the cause, so most rules need one to become errors.
         match (current_report, &finding.rule) {
             (_, Code::MODULE_GONE)
             | (Some(_), Code::DEPENDENCY | Code::MODULE_TAKEN | Code::MIGRATIONS_INVALID) => {
@@ -143,7 +146,8 @@ impl UpgradeCheck<'_> {
 
     fn check_name_is_free(self, plugin: &PluginName) -> Option<Finding> {
         let fault = self.target.ensure_not_bundled(plugin).err()?;
-        let help = "before the upgrade, install the plugin under another name, move its configurations and remove it";
+        let help = "before the upgrade, install the plugin under another name, move its \
+            configurations and remove it";
         Some(Finding::of_plugin(
             fault.code,
             Severity::Error,
@@ -174,6 +178,7 @@ const TRY_ONE_NODE_HELP: &str =
 /// share their modules.
 fn find_borrowed_files(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
     let others = group.iter().filter(|other| other.plugin != package.plugin);
+    // `installed_files` yields the paths of `files`, then those of `extras`.
     let files = others.flat_map(|other| {
         other
             .installed_files()
@@ -181,6 +186,7 @@ fn find_borrowed_files(package: &Package, group: &[&Package]) -> Vec<PackagedFil
     });
     let mut available_files: BTreeMap<String, &PackagedFile> =
         files.map(|((path, _), file)| (path, file)).collect();
+    // The package's own files need not be borrowed, and are where the search begins.
     let mut pending_sources = Vec::new();
     for (path, bytes) in package.installed_files() {
         available_files.remove(&path);

@@ -64,6 +64,7 @@ fn address(port: u16) -> SocketAddr {
 }
 
 fn member_config(directory: &Directory) -> MemberConfig {
+    // No socket is opened, so the ports only have to differ.
     let [grpc, http, raft] = [1, 2, 3].map(address);
     let url = |address| format!("http://{address}");
     MemberConfig {
@@ -114,6 +115,7 @@ impl Daemons {
                 .map(|()| None)
         })?;
 
+        // The agent may repair Kong only in a command that changes it anyway.
         let config = Config {
             control_plane: vec![url],
             is_passive: request.effect != Effect::Changes,
@@ -168,9 +170,8 @@ impl Daemons {
 
     /// Returns once a daemon has ended by itself.
     pub async fn wait_for_failure(&self) -> Fault {
-        let failure = self
-            .failure
-            .clone()
+        let mut failures = self.failure.clone();
+        let failure = failures
             .wait_for(Option::is_some)
             .await
             .ok()
@@ -271,13 +272,8 @@ async fn wait_for_permanent_rejection(
             .as_ref()
             .is_some_and(|f| permanent_codes.contains(&f.code))
     };
-    let code = rejections
-        .wait_for(is_permanent)
-        .await
-        .ok()?
-        .as_ref()?
-        .code
-        .clone();
+    let rejection = rejections.wait_for(is_permanent).await.ok()?.clone()?;
+    let code = rejection.code;
     let message =
         format!("state/member and state/agent in KCTL_LOCAL_DIR do not belong together ({code})");
     Some(Fault::new(Code::STATE_DIR, message).hint("restore the whole directory from one backup"))
@@ -342,7 +338,8 @@ async fn wait_for_exit_signal(client: &Client) -> Result<SignalKind, Fault> {
         if is_ctrl_c && settle::is_working(&view) && is_first_ctrl_c {
             is_first_ctrl_c = false;
             eprintln!(
-                "\nfinishing the change, which may still be rolled back; to stop at once, press Ctrl-C again"
+                "\nfinishing the change, which may still be rolled back; to stop at once, \
+                 press Ctrl-C again"
             );
             continue;
         }

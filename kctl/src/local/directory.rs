@@ -87,7 +87,8 @@ fn directory_error(path: &Path, why: impl std::fmt::Display) -> Fault {
     .hint(HINT)
 }
 
-/// Root runs what the directory names, so no other user may be able to change it.
+/// Fails if kctl runs as root and another user can change the directory (an *exposure*). That user
+/// could make root run any executable, because local.toml names Kong's.
 fn check_exposure(root: &Path) -> Result<(), Fault> {
     let Some(exposure) = find_exposure(root) else {
         return Ok(());
@@ -157,6 +158,7 @@ impl Directory {
         })
     }
 
+    /// Checks that Kong can load from the path, that the user owns it, and that it is kctl's.
     fn check(&self) -> Result<(), Fault> {
         let root = &self.root;
         if !is_usable_lua_dir(root) {
@@ -186,6 +188,7 @@ impl Directory {
         Ok(())
     }
 
+    /// Leaves no trace of a first command that failed before it stored anything.
     pub fn remove_if_empty(&self) {
         if self.is_empty() {
             let _kept = guarded::remove_file(&self.root.join(LOCK_FILE))
@@ -258,8 +261,9 @@ impl Directory {
             .map_err(|error| directory_error(&path, error))
     }
 
-    /// Gives the repeat of a killed command the request id of its first run. A second undo would
-    /// take the first one back, and a second removal would fail.
+    /// Stores the request id of an undo or a removal. If the command is killed and repeated, it
+    /// gets the same id, and so counts as a retry. Otherwise a second undo would take the first one
+    /// back, and a second removal would fail.
     ///
     /// # Errors
     /// `STATE_DIR`.

@@ -42,6 +42,7 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
     let lock = DirectoryLock::acquire(&[&kong.prefix]).map_err(|_| agent_error(&kong))?;
     check_user(&kong)?;
 
+    // Store the paths for later commands.
     let mut document: DocumentMut = text
         .parse()
         .map_err(|e| Fault::new(Code::CONFIG_INVALID, format!("{e}")))?;
@@ -54,14 +55,13 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
     }
     let text = document.to_string();
     directory.prepare(&text)?;
-    Ok((
-        Config {
-            state_dir: directory.agent(),
-            lua_dir: directory.lua(),
-            ..Config::parse(&text, &path)?
-        },
-        lock,
-    ))
+
+    let config = Config {
+        state_dir: directory.agent(),
+        lua_dir: directory.lua(),
+        ..Config::parse(&text, &path)?
+    };
+    Ok((config, lock))
 }
 
 /// Finds Kong from the options and the stored paths; the options win.
@@ -157,6 +157,7 @@ fn check_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Faul
     else {
         return Ok(());
     };
+    // A Lua directory of kctl that is not from `--local` belongs to an agent.
     let Some(root) = directory::find_root_of(&other) else {
         return Err(agent_error(kong));
     };
@@ -181,6 +182,7 @@ fn agent_error(kong: &Installation) -> Fault {
         .hint("leave --local out, and name a target such as --all-nodes")
 }
 
+/// Fails if Kong runs as another user, unless kctl runs as root.
 fn check_user(kong: &Installation) -> Result<(), Fault> {
     let own_user = rustix::process::geteuid();
     match ProcessTree::of(&kong.prefix).map(|tree| tree.rights.user) {

@@ -1,4 +1,8 @@
-//! Checks that a command line is valid with `--local`, and finds what it needs of the daemons.
+//! Checks that a command line is valid with `--local`, and finds what it needs of the member and
+//! the agent that kctl then runs inside its own process.
+//!
+//! The rules cover many commands, so they use clap's untyped matches. In `kctl plugin install`, the
+//! *noun* is `plugin` and the *verb* is `install`.
 
 use std::path::PathBuf;
 
@@ -26,7 +30,7 @@ pub struct Request {
     pub prefix: Option<PathBuf>,
     pub effect: Effect,
     pub changes_plugins: bool,
-    /// The change is checked on traffic.
+    /// kctl compares the traffic before and after the change.
     pub is_watched: bool,
     /// An undo may end harm to clients, so it waits as little as possible.
     pub is_undo: bool,
@@ -37,6 +41,7 @@ impl Request {
     pub fn of(cli: &Cli, matches: &ArgMatches) -> Outcome<Option<Self>> {
         let (noun, noun_matches) = matches.subcommand().unwrap_or(("", matches));
         let (verb, args) = noun_matches.subcommand().unwrap_or(("", noun_matches));
+        // clap rejects a question about an id that the command does not have, so look for it first.
         let is_given = |id: &str| {
             args.ids().any(|known| known == id)
                 && args.value_source(id) == Some(ValueSource::CommandLine)
@@ -58,6 +63,7 @@ impl Request {
                 "add --local, or leave them out",
             );
         }
+
         // `kctl doctor --local` examines Kong directly.
         if noun == "doctor" {
             return Ok(None);

@@ -60,7 +60,8 @@ pub async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(
         .any(|group| group.configs_waiting.is_some())
     {
         eprintln!(
-            "… finishing  a change of configurations, which an earlier command began: kctl config history --local"
+            "… finishing  a change of configurations, which an earlier command began: \
+             kctl config history --local"
         );
     }
 
@@ -76,6 +77,7 @@ pub async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(
     } else {
         wait_until_idle(client, request.effect).await?;
     }
+
     for operation in unfinished {
         let latest = client
             .unary(
@@ -109,6 +111,7 @@ pub async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Faul
             && start.elapsed() < COMPARISON_TIMEOUT;
         let has_work_left = is_unfinished(&view) || will_repair;
 
+        // Work that is left but does not advance has met an obstacle, which may still pass.
         if is_working(&view) || is_comparing {
             last_activity = Instant::now();
         } else if !has_work_left || last_activity.elapsed() > OBSTACLE_TIMEOUT {
@@ -150,7 +153,8 @@ pub async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
     }
     if !gateway.old_servers().is_empty() {
         warn([
-            "old workers still use a former plugin server; to end it after them: kctl status --local",
+            "old workers still use a former plugin server; to end it after them: \
+             kctl status --local",
         ]);
     }
 }
@@ -178,6 +182,7 @@ pub fn is_working(view: &StatusView) -> bool {
         .iter()
         .filter_map(|group| group.configs_waiting.as_ref())
         .any(ends_by_itself);
+    // A plugin with an error code does not count as work in progress.
     let is_agent_busy = view
         .nodes
         .iter()
@@ -187,6 +192,7 @@ pub fn is_working(view: &StatusView) -> bool {
     operation_advances || configs_advance || is_agent_busy
 }
 
+/// Whether a wait is worth sitting through, because it needs nothing from the user.
 fn ends_by_itself(wait: &WaitingOn) -> bool {
     let is_overdue = |since: prost_types::Timestamp| {
         jiff::Timestamp::now().as_second() - since.seconds > OLD_WORKERS_SECONDS

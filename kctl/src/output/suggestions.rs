@@ -1,4 +1,5 @@
-//! Adapts suggested commands for `--local`. Members and agents word them for a cluster.
+//! Adapts the commands that messages suggest for `--local`. Members and agents word them for a
+//! cluster: `kctl plugin undo x --all-nodes` has to become `kctl plugin undo x --local`.
 //!
 //! A command that takes `--local` gets it instead of its target. A command that only makes sense in
 //! a cluster is left out together with its clause, unless that clause is all that the line says.
@@ -94,6 +95,7 @@ fn find_cluster_clause(line: &str) -> Option<Range<usize>> {
 
 /// The clause around `command`, with one of its separators. `None` if it has no neighbour.
 fn find_clause(line: &str, command: Range<usize>) -> Option<Range<usize>> {
+    // A clause never reaches into another column.
     let before = line[..command.start].rsplit(COLUMN_GAP).next()?;
     let after = line[command.end..].split(COLUMN_GAP).next()?;
     let column_start = command.start - before.len();
@@ -112,10 +114,13 @@ fn find_clause(line: &str, command: Range<usize>) -> Option<Range<usize>> {
         .filter_map(|separator| after.find(separator).map(|at| at..at + separator.len()))
         .min_by_key(|separator| separator.start);
     match (previous_separator, next_separator) {
+        // "A; CLAUSE; B" becomes "A; B".
         (Some(previous), Some(next)) => Some(column_start + previous..command.end + next.start),
+        // "A; CLAUSE." becomes "A."
         (Some(previous), None) => {
             Some(column_start + previous..command.end + after.trim_end_matches('.').len())
         }
+        // "CLAUSE; B" becomes "B".
         (None, Some(next)) => Some(column_start..command.end + next.end),
         (None, None) => None,
     }

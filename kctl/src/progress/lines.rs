@@ -61,6 +61,7 @@ impl Lines {
         }
 
         // The user needs the traffic figures to decide whether a paused operation continues.
+        // "its evidence" is only a key for the throttle, which lets them through once in a step.
         let has_traffic = view
             .new_traffic
             .as_ref()
@@ -167,6 +168,7 @@ mod tests {
 
     #[test]
     fn a_long_ordinary_wait_is_printed_once() {
+        // With a timeout of zero, every wait counts as long.
         let mut lines = Lines::new(Some(Duration::ZERO));
         let waits = [(Code::IN_PROGRESS, "a")];
 

@@ -1,5 +1,8 @@
 //! Decides whether an ended operation fails the command, and then explains on standard error what
 //! went wrong and in which state the nodes are.
+//!
+//! An operation is *partial* if it went on without some nodes (they were *excused*), or could not
+//! restore a configuration. That fails the command too.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +20,7 @@ use crate::output::note;
 
 /// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
+    // Collect first, so that the details of every failed operation are printed.
     let outcomes: Vec<Outcome> = views
         .iter()
         .map(|view| ensure_succeeded(client, view))
@@ -53,7 +57,8 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
         note!("▲ not proven on the nodes named above: start Kong there, then: kctl status");
     } else if view.partial {
         note!(
-            "▲ partial: the excused nodes catch up when they can; until then they differ from the others."
+            "▲ partial: the excused nodes catch up when they can; \
+             until then they differ from the others."
         );
     } else if view.phase == Phase::Compensated {
         print_aborted_removal(view);

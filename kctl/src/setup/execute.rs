@@ -1,4 +1,5 @@
-//! Runs the steps of a plan. Each step can be repeated, and leaves either a whole file or none.
+//! Runs the steps that [`super::plan`] chose for `kctl cluster init` or `kctl node init`. Each step
+//! can be repeated, and leaves either a whole file or none.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
@@ -47,6 +48,7 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
         )
         .hint("check that a majority of the members runs, then run this command again")
     };
+    // The process that `Spawn` starts and `Await` watches.
     let mut spawned = None;
 
     for step in &plan.steps {
@@ -69,14 +71,7 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                 path,
                 text,
                 readers,
-            } => {
-                let (mode, group) = match readers {
-                    Readers::Everyone => (0o644, None),
-                    Readers::Member(account) => (0o640, Some(look_up_ids(*account)?.1)),
-                    Readers::RootOnly => (0o600, None),
-                };
-                write(path, text.as_bytes(), mode, group).map_err(|e| write_error(path, &e))?;
-            }
+            } => write_text(path, text, *readers)?,
             Step::TakeOver(_) => role.take_over()?,
             Step::PrepareKong => role.prepare_kong().await,
             Step::ReloadUnits => systemctl(&["daemon-reload"])?,
@@ -94,12 +89,11 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                 )?);
             }
             Step::Await(service) => {
-                Daemon {
+                let daemon = Daemon {
                     service: *service,
                     spawned: spawned.take(),
-                }
-                .watch(role.wait_until_ready(), timeout)
-                .await?;
+                };
+                daemon.watch(role.wait_until_ready(), timeout).await?;
             }
             Step::LogIn => tokio::time::timeout(timeout, role.log_in())
                 .await
@@ -175,6 +169,19 @@ pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
+fn write_text(path: &Path, text: &str, readers: Readers) -> Result<(), Fault> {
+    let (mode, group) = match readers {
+        Readers::Everyone => (0o644, None),
+        Readers::Member(account) => {
+            let (_, gid) = look_up_ids(account)?;
+            (0o640, Some(gid))
+        }
+        Readers::RootOnly => (0o600, None),
+    };
+    write(path, text.as_bytes(), mode, group).map_err(|e| write_error(path, &e))
+}
+
+/// Replaces a file atomically. It is private until it has its group.
 fn write(path: &Path, mut content: impl Read, mode: u32, group: Option<u32>) -> io::Result<()> {
     create_directory(path.parent().unwrap_or(path), 0o755)?;
     kctl_net::file::replace(path, 0o600, |file| {

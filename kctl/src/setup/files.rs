@@ -1,4 +1,5 @@
-//! The paths and texts of the files that `init` writes.
+//! The paths and texts of the files that `kctl cluster init` and `kctl node init` write: systemd
+//! units, member.toml and agent.toml.
 #![deny(clippy::disallowed_methods)]
 
 use std::net::{IpAddr, SocketAddr};
@@ -26,6 +27,7 @@ pub const GATE_DROP_IN: &str = include_str!("../../../deploy/systemd/kong.servic
 pub enum Service {
     Member,
     Agent,
+    /// The boot gate, which corrects a node's plugins before Kong starts.
     Gate,
 }
 
@@ -105,8 +107,11 @@ pub fn member_config(
         .unwrap_or_default();
 
     format!(
-        "# Written by `kctl cluster init`, which keeps your changes. Restart the member after a change.\n\
-         id = {id}\ndata_dir = \"{DATA_DIR}\"\n{join}\n[listen]\n{listeners}\n[members.{id}]\n{urls}"
+        "# Written by `kctl cluster init`, which keeps your changes. \
+         Restart the member after a change.\n\
+         id = {id}\ndata_dir = \"{DATA_DIR}\"\n\
+         {join}\n[listen]\n{listeners}\n\
+         [members.{id}]\n{urls}"
     )
 }
 
@@ -155,8 +160,10 @@ pub fn agent_config(
     }
 
     format!(
-        "# Written by `kctl node init`, which keeps your changes. Restart the agent after a change.\n\
-         {identity}group = \"{group}\"\n{}\n[kong]\n{}",
+        "# Written by `kctl node init`, which keeps your changes. \
+         Restart the agent after a change.\n\
+         {identity}group = \"{group}\"\n\
+         {}\n[kong]\n{}",
         directories, kong_paths
     )
 }

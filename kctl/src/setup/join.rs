@@ -1,4 +1,7 @@
-//! Checks a join token without using it up.
+//! Checks the token of `kctl cluster init` or `kctl node init` without using it up.
+//!
+//! A join token lists the cluster's members, and has the fingerprint (*pin*) of its certificate
+//! authority.
 
 use kctl_net::tls::{Material, Token, fingerprint};
 use kctl_shared::codes::{Code, Topic};
@@ -54,8 +57,8 @@ impl JoinToken {
             return Ok(true);
         }
 
-        // The authority may have been replaced between the token and the certificate. Then the
-        // members still prove the one that the machine trusts.
+        // The cluster may have replaced its authority in the meantime. So connect to the token's
+        // members, and see whether the authorities that this machine trusts accept them.
         let client = Client::new(Context {
             endpoints: self.token.members.clone(),
             ca: Some(certificates.trusted.clone()),

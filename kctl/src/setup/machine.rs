@@ -1,4 +1,5 @@
-//! Reads the facts of this machine that both members and nodes need, and runs system commands.
+//! Reads what `kctl cluster init` and `kctl node init` both need to know about this machine: where
+//! kctl is installed, and which systemd units and users exist. Also runs system commands.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -49,7 +50,7 @@ pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
     Ok(Some(lock))
 }
 
-/// `kong_unit`: the unit that gets the boot gate, if any.
+/// Finds what is installed already. `kong_unit` is the systemd unit that starts Kong, if any.
 pub fn survey(kong_unit: Option<&str>) -> Outcome<Machine> {
     let (bin, executable) = find_executable()?;
     let links = SERVICES

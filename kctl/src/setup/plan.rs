@@ -1,4 +1,8 @@
-//! Decides which steps a machine still needs. `execute` runs them, and decides nothing.
+//! Decides which steps of `kctl cluster init` or `kctl node init` a machine still needs, from facts
+//! and without I/O. [`super::execute`] runs the steps.
+//!
+//! The *boot gate* is a unit that corrects a node's plugins before Kong starts. It works from the
+//! node's *spec*, its desired state. A member's *store* is its Raft data.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +48,7 @@ pub struct Unit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Account {
     /// The members' system user.
+    // RENAME: SystemUser
     Own,
     /// The owner of the data of an existing member. Its other files may be readable for that user
     /// only.
@@ -224,10 +229,12 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
 
     plan.install(machine, &[Service::Member]);
     if let Some(units) = &machine.units {
-        // The archive's unit names no user, because an archive cannot create one. A user that a
-        // unit names stays.
+        // Add a drop-in if the unit would run the member as the wrong user.
         let needs_user = match units.get(&Service::Member) {
+            // The unit of the release archive names no user, because an archive cannot create one.
+            // A unit that names a user keeps it.
             Some(unit) => unit.user.is_empty() && account == Account::Own,
+            // The unit that this plan writes names the system user.
             None => account != Account::Own,
         };
         if needs_user {
@@ -292,8 +299,9 @@ pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
 
     if kong_unit.is_none() {
         plan.warnings.push(format!(
-            "found no systemd unit that starts Kong, so the boot gate is not installed. Start Kong with its unit and repeat \
-             this command, or run this before each start of Kong: {}",
+            "found no systemd unit that starts Kong, so the boot gate is not installed. Start \
+             Kong with its unit and repeat this command, \
+             or run this before each start of Kong: {}",
             Service::Gate.command_line(&machine.bin)
         ));
     }
@@ -321,11 +329,13 @@ impl Plan {
         let kctl = machine.bin.join("kctl");
         match &machine.executable {
             Executable::Installed => {}
-            Executable::Missing(from) => {
-                self.steps.push(Step::CopyExecutable { from: from.clone(), to: kctl })
-            }
+            Executable::Missing(from) => self.steps.push(Step::CopyExecutable {
+                from: from.clone(),
+                to: kctl,
+            }),
             Executable::Different => self.warnings.push(format!(
-                "the daemon runs {}, which is another build than this kctl. To upgrade, replace that file",
+                "the daemon runs {}, which is another build than this kctl. To upgrade, \
+                 replace that file",
                 kctl.display()
             )),
         }
@@ -350,6 +360,7 @@ impl Plan {
         }
     }
 
+    /// Adds the steps that start the daemon, with or without systemd, and wait until it works.
     fn start(
         &mut self,
         machine: &Machine,
@@ -358,13 +369,12 @@ impl Plan {
         account: Option<Account>,
     ) {
         if let Some(units) = &machine.units {
+            let writes_files = self
+                .steps
+                .iter()
+                .any(|step| matches!(step, Step::Write { .. }));
             // An earlier run may have failed between writing a unit and reloading.
-            if !is_running
-                || self
-                    .steps
-                    .iter()
-                    .any(|step| matches!(step, Step::Write { .. }))
-            {
+            if writes_files || !is_running {
                 self.steps.push(Step::ReloadUnits);
             }
             if !units.get(&service).is_some_and(|unit| unit.is_enabled) {
@@ -382,7 +392,8 @@ impl Plan {
                 });
             }
             self.warnings.push(format!(
-                "this machine runs no systemd: nothing restarts {} after a crash or a reboot. Have a supervisor run this as the user {}: {}",
+                "this machine runs no systemd: nothing restarts {} after a crash or a reboot. \
+                 Have a supervisor run this as the user {}: {}",
                 service.program(),
                 account.map_or_else(|| "root".to_owned(), |account| account.to_string()),
                 service.command_line(&machine.bin)

@@ -1,4 +1,5 @@
-//! Starts a daemon without systemd, and watches a daemon until it works.
+//! The last steps of `kctl cluster init` and `kctl node init`: starts the daemon if there is no
+//! systemd, and waits until it works. If it does not, its log explains why.
 
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -136,7 +137,8 @@ impl Daemon {
         } else {
             fs::read_to_string(self.service.log_file()).unwrap_or_default()
         };
-        // systemd's own lines about the unit would push the daemon's error out.
+        // Leave out the line with the first member's token, and systemd's own lines about the
+        // unit, which would push the daemon's error out.
         let is_shown =
             |line: &&str| !line.contains("--token") && !line.starts_with(self.service.unit());
         let lines: Vec<&str> = text.lines().filter(is_shown).collect();

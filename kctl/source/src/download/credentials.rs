@@ -37,6 +37,7 @@ impl Credentials {
             .0
             .iter()
             .filter(|(server, _)| server.origin() == url.origin());
+        // An entry whose path does not match has the lowest key, `None`, but still counts.
         let best = of_host.max_by_key(|(server, _)| {
             url.path()
                 .starts_with(server.path())

@@ -35,6 +35,7 @@ pub struct Catalog {
 
 #[derive(Clone, Debug)]
 pub struct Rock {
+    /// Its name, version, server and digest, as a lock records them.
     pub entry: LockedRock,
     pub info: RockspecInfo,
     /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was
@@ -158,6 +159,8 @@ impl Catalog {
         self.add(name, offer, &bytes)
     }
 
+    /// Downloads a rock of the lock, which messages call `label`.
+    ///
     /// The digest identifies a locked rock, so any server may supply it after any failure of
     /// another.
     async fn fetch_locked(
@@ -172,6 +175,7 @@ impl Catalog {
             .all()
             .map(|server| server.with_namespace(namespace))
             .collect();
+        // Ask the server that the lock names first.
         servers.sort_by_key(|server| server.label != locked.server);
 
         let mut failures = Vec::<Failure>::new();
@@ -214,6 +218,7 @@ impl Catalog {
             }
         }
 
+        // No server has supplied the rock. A wrong digest is reported before a failed download.
         let first_failure = failures
             .into_iter()
             .next()
@@ -263,6 +268,7 @@ impl Catalog {
             return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
                 .hint("tell the publisher, or name another version"));
         }
+        // For a built rock, its files decide and not its rockspec: only native code is an obstacle.
         if file.is_built() {
             info.needs_build = RockContents::read(&path, self.lua())
                 .err()
@@ -290,8 +296,8 @@ impl Catalog {
         Ok(rock)
     }
 
-    /// Like [`Self::fetch`], and follows a rockspec to its sources. `chain` says why the rock is
-    /// needed.
+    /// Like [`Self::fetch`], and follows a rockspec to its sources. `chain` is the path of
+    /// dependencies that leads to the rock, for messages; empty for a rock that the command names.
     ///
     /// # Errors
     /// Also `NATIVE_NOT_ALLOWED`, `ROCKSPEC_BUILD_TYPE` and `ROCKSPEC_HOOKS` for a rock that needs
@@ -318,21 +324,25 @@ impl Catalog {
             server: &rock.server,
             host: self.servers.host,
         };
-        let locked = self
-            .find_in_lock(name)
-            .map(|(file, rock)| (file, rock.source.as_ref()));
-        let commit = locked.and_then(|(_, source)| source?.commit.as_deref());
-        let (bytes, source) = rockspec.fetch_sources(&self.servers.http, commit).await?;
-        if let Some((file, locked)) = locked {
-            let locked = locked
+        let lock_entry = self.find_in_lock(name);
+        let locked_source = lock_entry.and_then(|(_, locked)| locked.source.as_ref());
+        let locked_commit = locked_source.and_then(|source| source.commit.as_deref());
+        let (bytes, source) = rockspec
+            .fetch_sources(&self.servers.http, locked_commit)
+            .await?;
+
+        if let Some((file, _)) = lock_entry {
+            let locked_source = locked_source
                 .ok_or_else(|| file.mismatch_error(&format!("it has no source for {name}")))?;
-            if let (Some(found), Some(locked)) = (&source.commit, commit) {
-                file.check(&format!("the commit of {}", source.url), found, &locked)?;
+            if let Some(commit) = &source.commit
+                && let Some(expected) = locked_commit
+            {
+                file.check(&format!("the commit of {}", source.url), commit, &expected)?;
             }
             file.check(
                 &format!("the digest of {}", source.url),
                 &source.sha256,
-                &locked.sha256,
+                &locked_source.sha256,
             )?;
         }
 
@@ -404,13 +414,16 @@ fn needs_build_error(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
     let label = rock.label();
     let hint = match (chain.is_empty(), &obstacle.code) {
         (true, _) => format!(
-            "get its sources with `luarocks unpack {label}`, then: kctl plugin pack DIR --allow-build"
+            "get its sources with `luarocks unpack {label}`, then: \
+             kctl plugin pack DIR --allow-build"
         ),
         (false, &Code::NATIVE_NOT_ALLOWED) => format!(
-            "nodes never build anything for kctl: run `luarocks install {label}` on every node or in its image, then add --provided {name}"
+            "nodes never build anything for kctl: run `luarocks install {label}` on every node \
+             or in its image, then add --provided {name}"
         ),
         (false, _) => format!(
-            "build it with `luarocks build --pack-binary-rock {label}` and name that file after the plugin; or install it on every node and add --provided {name}"
+            "build it with `luarocks build --pack-binary-rock {label}` and name that file after \
+             the plugin; or install it on every node and add --provided {name}"
         ),
     };
     let chain = if chain.is_empty() { &label } else { chain };

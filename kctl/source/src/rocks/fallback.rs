@@ -28,7 +28,8 @@ impl Failure {
         if let Some(next) = next {
             let label = &next.label;
             fault.message += &format!(
-                "; kctl does not go on to {label}, which may have a stranger's rock of the same name"
+                "; kctl does not go on to {label}, \
+                 which may have a stranger's rock of the same name"
             );
             fault.hint += "; to use other servers, name them with --rocks-server";
         }

@@ -97,20 +97,13 @@ impl Repository {
             host.report_skipped(&format!("the submodules of {}: {why}", self.redact_url()));
         }
 
-        let name = self
-            .url
-            .trim_end_matches('/')
-            .rsplit(['/', ':'])
-            .next()
-            .unwrap_or_default();
-        let name = Some(name.trim_end_matches(".git")).filter(|name| kctl_rocks::is_name(name));
         let mut files = Files::new();
         let mut bytes_left = MAX_COMPRESSED;
         let root = folder.path().canonicalize().map_err(|e| e.to_string())?;
         collect_files(
             &root,
             &root,
-            name.unwrap_or("sources"),
+            self.directory_name(),
             &mut files,
             &mut bytes_left,
         )
@@ -119,7 +112,19 @@ impl Repository {
         Ok((git(&["rev-parse", "HEAD"]).await?, files))
     }
 
-    /// Returns what git prints, or its error.
+    /// The directory that `git clone` would create, which is where LuaRocks looks for the sources.
+    fn directory_name(&self) -> &str {
+        let url = self.url.trim_end_matches('/');
+        let last_part = url.rsplit(['/', ':']).next().unwrap_or_default();
+        let name = last_part.trim_end_matches(".git");
+        if kctl_rocks::is_name(name) {
+            name
+        } else {
+            "sources"
+        }
+    }
+
+    /// Runs git, and returns the first line of its output or of its error.
     async fn git(&self, directory: &Path, args: &[&str]) -> Result<String, String> {
         let mut command = Command::new("git");
         // The files must be the same on every machine, and no hook may run.
@@ -185,19 +190,17 @@ fn collect_files(
 ) -> std::io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        let Some(name) = entry
-            .file_name()
-            .into_string()
-            .ok()
-            .filter(|name| !name.starts_with('.'))
-        else {
+        let name = match entry.file_name().into_string() {
+            Ok(name) if !name.starts_with('.') => name,
+            _ => continue,
+        };
+        let Ok(real_path) = entry.path().canonicalize() else {
             continue;
         };
-        let Some(real_path) = entry.path().canonicalize().ok().filter(|real_path| {
-            real_path.starts_with(root) && !real_path.starts_with(root.join(".git"))
-        }) else {
+        if !real_path.starts_with(root) || real_path.starts_with(root.join(".git")) {
             continue;
-        };
+        }
+
         let path = format!("{prefix}/{name}");
         let metadata = real_path.metadata()?;
         if entry.file_type()?.is_dir() {

@@ -1,7 +1,11 @@
-//! The rocks that one server, or one user's namespace on it, is known to have.
+//! Remembers, for the length of one command, which rocks a server has. [`super::servers`] keeps one
+//! [`Index`] for each server, or for each user's namespace on it.
 //!
-//! It begins as the server's manifest for Lua 5.1. If a rock is not listed there, kctl also tries
-//! the manifest for all versions of Lua, and then the file names that the rock would have.
+//! A *manifest* is a file in which a server lists its rocks. kctl looks for a rock in three places:
+//!
+//! 1. The manifest for Lua 5.1, the version that Kong runs.
+//! 2. The manifest for all versions of Lua. Some rocks exclude 5.1 by mistake.
+//! 3. The file names that the rock would have. Archived rocks are in no manifest.
 
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
@@ -12,36 +16,28 @@ use crate::download::{Downloader, Failure, FailureKind};
 
 #[derive(Debug, Default)]
 pub struct Index {
+    /// The manifest for Lua 5.1, and the files that were found beyond it. `None` if it could not be
+    /// read.
     pub manifest: Option<Manifest>,
     /// The manifest for all versions of Lua, once it was needed.
-    unfiltered: Option<Manifest>,
-    /// If set, the server may have more rocks than `manifest` lists.
+    full_manifest: Option<Manifest>,
+    /// Why a request failed. The server may then have more rocks than `manifest` lists.
     pub failure: Option<Failure>,
-    is_reported: bool,
+    has_warned: bool,
 }
 
 impl Index {
+    /// Downloads the manifest for Lua 5.1. A failure is stored in the index, because the caller may
+    /// be allowed to skip this server.
     pub async fn read(server: &Server, http: &Downloader) -> Self {
-        let mut result = server.fetch_manifest(http, &MANIFESTS).await;
-        // A missing namespace is usual, and counts as empty. But the server may also hide all its
-        // files, so check that its main manifest can be read.
-        if server.namespace.is_some()
-            && let Err(failure) = &result
-            && server.is_missing_file(http, failure).await
-        {
-            result = server
-                .with_namespace(None)
-                .fetch_manifest(http, &MANIFESTS)
-                .await
-                .map(|_| Manifest::default());
-        }
-
-        match result {
+        match fetch_lua51_manifest(server, http).await {
             Ok(manifest) => Self {
                 manifest: Some(manifest),
                 ..Self::default()
             },
             Err(mut failure) => {
+                // Without a manifest, kctl cannot tell which rocks a server has, and must not skip
+                // it. Only a directory that does not exist counts as a dead mirror.
                 if failure.kind == FailureKind::Missing {
                     failure.kind = if server.is_missing_directory() {
                         FailureKind::Down
@@ -57,26 +53,28 @@ impl Index {
         }
     }
 
+    /// Whether the server is known to have a version that satisfies `wanted`.
     pub fn has(&self, wanted: &Requirement) -> bool {
-        let mut files = self
-            .manifest
+        let Some(manifest) = &self.manifest else {
+            return false;
+        };
+        manifest
+            .files(&wanted.name)
             .iter()
-            .flat_map(|manifest| manifest.files(&wanted.name));
-        files.any(|file| wanted.can_select(&file.version))
+            .any(|file| wanted.can_select(&file.version))
     }
 
     /// Warns of the failure, once.
     pub fn warn_of_failure(&mut self, host: &dyn Host) {
-        if !self.is_reported
+        if !self.has_warned
             && let Some(failure) = &self.failure
         {
             host.report_skipped(&failure.fault.message);
-            self.is_reported = true;
+            self.has_warned = true;
         }
     }
 
-    /// Adds files that the manifest leaves out: those of rocks that exclude Lua 5.1, often by
-    /// mistake, and archived ones.
+    /// Looks for a rock beyond the manifest for Lua 5.1, and adds its files to the index.
     pub async fn add_unlisted(&mut self, server: &Server, http: &Downloader, wanted: &Requirement) {
         if self.failure.is_some() {
             return;
@@ -97,36 +95,62 @@ impl Index {
         http: &Downloader,
         wanted: &Requirement,
     ) -> Result<Vec<RockFile>, Failure> {
-        if self.unfiltered.is_none() {
-            self.unfiltered = Some(match server.fetch_manifest(http, &["manifest"]).await {
-                Err(failure) if server.is_missing_file(http, &failure).await => Manifest::default(),
-                result => result?,
-            });
+        if self.full_manifest.is_none() {
+            self.full_manifest = Some(fetch_full_manifest(server, http).await?);
         }
-        let listed = self
-            .unfiltered
+        let listed: Vec<RockFile> = self
+            .full_manifest
             .iter()
-            .flat_map(|all| all.files(&wanted.name));
-        let listed: Vec<RockFile> = listed
+            .flat_map(|manifest| manifest.files(&wanted.name))
             .filter(|file| wanted.can_select(&file.version))
             .collect();
         if !listed.is_empty() {
             return Ok(listed);
         }
-
-        // File names can be guessed only from a version with its revision.
-        let Some(version) = wanted.version().filter(|v| v.revision().is_some()) else {
-            return Ok(Vec::new());
-        };
-        for file in RockFile::possible_files(&wanted.name, version) {
-            match server
-                .fetch_file(http, &file.to_string(), MAX_COMPRESSED)
-                .await
-            {
-                Err(failure) if server.is_missing_file(http, &failure).await => {}
-                result => return result.map(|_| vec![file]),
-            }
-        }
-        Ok(Vec::new())
+        probe_file_names(server, http, wanted).await
     }
+}
+
+async fn fetch_lua51_manifest(server: &Server, http: &Downloader) -> Result<Manifest, Failure> {
+    let result = server.fetch_manifest(http, &MANIFESTS).await;
+    // A missing namespace is usual, and counts as empty. But the server may also hide all its
+    // files, so check that its main manifest can be read.
+    if server.namespace.is_some()
+        && let Err(failure) = &result
+        && server.is_missing_file(http, failure).await
+    {
+        let whole_server = server.with_namespace(None);
+        whole_server.fetch_manifest(http, &MANIFESTS).await?;
+        return Ok(Manifest::default());
+    }
+    result
+}
+
+/// Downloads the manifest for all versions of Lua. A missing one counts as empty.
+async fn fetch_full_manifest(server: &Server, http: &Downloader) -> Result<Manifest, Failure> {
+    match server.fetch_manifest(http, &["manifest"]).await {
+        Err(failure) if server.is_missing_file(http, &failure).await => Ok(Manifest::default()),
+        result => result,
+    }
+}
+
+/// Requests each file name that the rock may have, and returns the first that exists.
+async fn probe_file_names(
+    server: &Server,
+    http: &Downloader,
+    wanted: &Requirement,
+) -> Result<Vec<RockFile>, Failure> {
+    // A file name has the exact version with its revision, such as `1.0-1`.
+    let Some(version) = wanted.version().filter(|v| v.revision().is_some()) else {
+        return Ok(Vec::new());
+    };
+    for file in RockFile::possible_files(&wanted.name, version) {
+        let name = file.to_string();
+        match server.fetch_file(http, &name, MAX_COMPRESSED).await {
+            Ok(_) => return Ok(vec![file]),
+            Err(failure) if server.is_missing_file(http, &failure).await => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(Vec::new())
 }

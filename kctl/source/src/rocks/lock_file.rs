@@ -45,7 +45,8 @@ impl LockFile {
             self.label
         );
         Err(Fault::new(Code::SHA256_MISMATCH, message).hint(
-            "find out why it has changed; to accept the change, delete the lock or write the bundle again",
+            "find out why it has changed; to accept the change, \
+             delete the lock or write the bundle again",
         ))
     }
 

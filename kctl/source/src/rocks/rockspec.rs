@@ -1,4 +1,7 @@
 //! Follows a rockspec to its `source.url`, and makes a source rock of what is there.
+//!
+//! A source rock is an archive with the rockspec and its sources. The URL may name a git
+//! repository, an archive or a single Lua file.
 
 use std::path::PathBuf;
 
@@ -143,13 +146,13 @@ impl Rockspec<'_> {
     fn bad_url_hint(&self, url: &Url) -> String {
         let redacted_url = download::redact_url(url);
         if ENDINGS.iter().any(|ending| url.path().ends_with(ending)) {
-            return "write the URL of the file itself into the rockspec, or one that starts with git+https://; or clone the \
-                    repository and pass its directory"
+            return "write the URL of the file itself into the rockspec, or one that starts with \
+                git+https://; or clone the repository and pass its directory"
                 .into();
         }
         format!(
-            "for a git repository, source.url must start with git+https:// or git+http://, here git+{redacted_url}; or run \
-             `git clone {redacted_url}` and pass its directory"
+            "for a git repository, source.url must start with git+https:// or git+http://, here \
+             git+{redacted_url}; or run `git clone {redacted_url}` and pass its directory"
         )
     }
 
@@ -200,7 +203,9 @@ impl Rockspec<'_> {
     }
 
     fn source_error(&self, why: &str) -> Fault {
-        Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", self.file))
-            .hint("get the sources yourself and pass their directory; or ask the publisher for a .src.rock")
+        Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", self.file)).hint(
+            "get the sources yourself and pass their directory; \
+             or ask the publisher for a .src.rock",
+        )
     }
 }

@@ -168,7 +168,7 @@ impl Server {
         }
     }
 
-    /// The first of these manifests that the server has.
+    /// Returns the first of these manifests that the server has, else the most serious failure.
     pub async fn fetch_manifest(
         &self,
         http: &Downloader,
@@ -180,13 +180,12 @@ impl Server {
                 Ok(manifest) => return Ok(manifest),
                 Err(failure) => failure,
             };
-            // An earlier answer shows that the server is not just down.
             if failure.kind == FailureKind::Down {
-                return Err(if worst.kind == FailureKind::Missing {
-                    failure
-                } else {
-                    FailureKind::Refused.of(worst.fault)
-                });
+                if worst.kind == FailureKind::Missing {
+                    return Err(failure);
+                }
+                // The server has refused an earlier request, so it must not pass for a dead mirror.
+                return Err(FailureKind::Refused.of(worst.fault));
             }
             if failure.kind > worst.kind {
                 worst = failure;
@@ -207,17 +206,17 @@ impl Server {
             }
         };
 
-        let copy = cache::read(&url);
-        let conditions = copy
+        let cached = cache::read(&url);
+        let conditions = cached
             .as_ref()
-            .map(|copy| copy.conditions.clone())
+            .map(|cached| cached.conditions.clone())
             .unwrap_or_default();
         let mut answer = http.get(&url, conditions, MAX_MANIFEST).await?;
         if answer.status == StatusCode::NOT_MODIFIED {
             // After a redirect, a login page may have confirmed the copy.
             if answer.url == url
-                && let Some(copy) = copy
-                && let Ok(manifest) = Manifest::parse(&copy.body)
+                && let Some(cached) = cached
+                && let Ok(manifest) = Manifest::parse(&cached.body)
             {
                 return Ok(manifest);
             }
@@ -259,8 +258,8 @@ impl Server {
         Ok(answer.body)
     }
 
-    /// Whether the failure only means that the file does not exist. An unclear answer does if the
-    /// server gives it for a file that certainly does not exist, too.
+    /// Whether the failure only means that the file does not exist. After a 403 or a web page, this
+    /// requests a file that certainly does not exist, to see whether the server answers alike.
     pub async fn is_missing_file(&self, http: &Downloader, failure: &Failure) -> bool {
         if failure.kind != FailureKind::Unclear {
             return failure.kind == FailureKind::Missing;
@@ -275,13 +274,19 @@ impl Server {
     fn manifest_error(&self, http: &Downloader, why: &str) -> Fault {
         let hint = match &self.location {
             _ if self.has_credentials(http) => {
-                "check the address, and that the server still accepts its file of [rocks.credentials]".into()
+                "check the address, and that the server still accepts its file of \
+                 [rocks.credentials]"
+                    .into()
             }
             Location::Http(url) => {
-                format!("check the address; if the server needs a login, {}", download::credentials_hint(url))
+                format!(
+                    "check the address; if the server needs a login, {}",
+                    download::credentials_hint(url)
+                )
             }
             Location::Directory(_) | Location::Bundle(_) => {
-                "check the address; `kctl plugin push` or `luarocks-admin make_manifest` writes a manifest"
+                "check the address; `kctl plugin push` or `luarocks-admin make_manifest` writes \
+                 a manifest"
                     .into()
             }
         };

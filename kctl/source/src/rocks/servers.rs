@@ -4,8 +4,12 @@
 //! rock by publishing its name with a higher version. Here a rock comes from the first server that
 //! has a matching version, and an installed rock from the server that it came from.
 //!
-//! A rock's *route* is the list of servers to ask for it, in order. A failed server ends the route,
-//! unless [`super::fallback`] allows skipping it. Manifests are read when first needed.
+//! - A rock's *origin* is the server from which it was installed.
+//! - Its *route* is the list of servers to ask for it, in order: its origin alone, else all.
+//! - An *offer* is one file of the rock on one server.
+//!
+//! A lookup downloads the manifests along the route, each into an [`Index`], and collects the
+//! offers from them. A failed server ends the route, unless [`super::fallback`] allows skipping it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -28,7 +32,7 @@ const MAX_VERSIONS_SHOWN: usize = 8;
 /// What the user's configuration says about rocks servers.
 #[derive(Debug)]
 pub struct Config {
-    /// They replace the public server.
+    /// The servers to use instead of the public one.
     pub servers: Vec<String>,
     /// URL of a server → file with its password or token.
     pub credentials: BTreeMap<String, PathBuf>,
@@ -38,16 +42,19 @@ pub struct Config {
     pub unreadable: Option<Fault>,
 }
 
+/// The rocks servers of one command, and what it has read from them so far.
 #[derive(Debug)]
 pub struct Servers {
     pub(crate) host: &'static dyn Host,
     pub(crate) http: Downloader,
-    unreadable: Option<Fault>,
+    /// See [`Config::unreadable`].
+    config_error: Option<Fault>,
+    /// The servers, in the order in which they are asked.
     list: Vec<Server>,
     list_source: ListSource,
-    /// By the name of the rock, without its namespace.
+    /// The origins of installed rocks, by the rock's name without its namespace.
     origins: BTreeMap<String, PinnedOrigin>,
-    /// By [`Server::address`].
+    /// The servers that were read already, by [`Server::address`].
     indexes: BTreeMap<String, Index>,
 }
 
@@ -71,9 +78,11 @@ struct PinnedOrigin {
 /// The result of walking along a rock's route, as far as the manifests were read.
 #[derive(Default)]
 struct RouteWalk<'a> {
+    /// The servers that may supply the rock.
     manifests: Vec<(Server, &'a Manifest)>,
+    /// The servers that have failed so far.
     failures: Vec<(Server, &'a Failure)>,
-    /// The next server to read.
+    /// The server at which the walk stopped, because its manifest is not downloaded yet.
     next_unread: Option<Server>,
     /// The failure that excludes all later servers.
     blocking_error: Option<Fault>,
@@ -128,7 +137,7 @@ impl Servers {
         Ok(Self {
             host,
             http,
-            unreadable,
+            config_error: unreadable,
             list,
             list_source,
             origins: BTreeMap::new(),
@@ -145,6 +154,7 @@ impl Servers {
         self.list_source == ListSource::CommandLine
     }
 
+    /// Replaces the list with the servers of a lock, a bundle or an installed release.
     pub fn replace(&mut self, servers: Vec<Server>) {
         self.list = deduplicate(servers);
         self.list_source = ListSource::Recorded;
@@ -184,14 +194,14 @@ impl Servers {
         self.origins.clear();
     }
 
-    /// Remembers the rocks of an installed release, and adds their servers for dependencies that it
-    /// did not have.
+    /// Prepares the upgrade of an installed release: pins the plugin's rock and its libraries to
+    /// their origins. Their servers also join the list, to supply new dependencies.
     ///
     /// # Errors
     /// `ADDRESS_INVALID`.
     pub fn follow_release(
         &mut self,
-        own: &RockOrigin,
+        plugin_origin: &RockOrigin,
         libraries: &[RockOrigin],
     ) -> Result<(), Fault> {
         let mut list = if self.is_named() {
@@ -199,26 +209,29 @@ impl Servers {
         } else {
             Vec::new()
         };
+
         // The plugin's own private server must come before the public one.
-        let first = server_of(own)?;
-        let is_listed = list
+        let plugin_server = server_of(plugin_origin)?;
+        let is_before_public = list
             .iter()
             .take_while(|server| !server.is_public())
-            .any(|server| *server == first);
-        if !first.is_public() && !is_listed {
-            list.insert(0, first);
+            .any(|server| *server == plugin_server);
+        if !plugin_server.is_public() && !is_before_public {
+            list.insert(0, plugin_server);
         }
 
-        let mut others = Vec::new();
-        for origin in std::iter::once(own).chain(libraries) {
+        let mut origin_servers = Vec::new();
+        for origin in std::iter::once(plugin_origin).chain(libraries) {
             self.pin_to_origin(origin)?;
-            others.push(server_of(origin)?);
+            origin_servers.push(server_of(origin)?);
         }
-        others.sort_by_key(Server::is_public);
-        self.replace([list, others].concat());
+        // The public server comes last.
+        origin_servers.sort_by_key(Server::is_public);
+        self.replace([list, origin_servers].concat());
         Ok(())
     }
 
+    /// The origin of the installed rock, unless `wanted` names the rock of another user.
     fn find_origin(&self, wanted: &Requirement) -> Option<&PinnedOrigin> {
         let origin = self.origins.get(&wanted.name);
         origin.filter(|origin| wanted.namespace.is_none() || wanted.namespace == origin.namespace)
@@ -227,30 +240,36 @@ impl Servers {
     /// The servers to ask for a rock, each with the rock's namespace.
     fn route(&self, wanted: &Requirement) -> Vec<Server> {
         let origin = self.find_origin(wanted);
-        let namespace = origin
-            .map_or(&wanted.namespace, |origin| &origin.namespace)
-            .as_deref();
-        let servers = origin
-            .and_then(|origin| origin.server.as_ref())
-            .map_or(&self.list[..], std::slice::from_ref);
+        let namespace = match origin {
+            Some(origin) => origin.namespace.as_deref(),
+            None => wanted.namespace.as_deref(),
+        };
+        let servers = match origin.and_then(|origin| origin.server.as_ref()) {
+            Some(server) => std::slice::from_ref(server),
+            None => self.list.as_slice(),
+        };
         servers
             .iter()
             .map(|server| server.with_namespace(namespace))
             .collect()
     }
 
+    /// Goes along a rock's route without any I/O. Stops at its end, at a server that was not read
+    /// yet, or after a failed server that must not be skipped.
     fn walk_route(&self, wanted: &Requirement) -> RouteWalk<'_> {
         let mut walk = RouteWalk::default();
         let mut route = self.route(wanted).into_iter();
         loop {
             let next = route.next();
-            let mut failures = walk.failures.iter();
-            walk.blocking_error = failures.find_map(|(failed, failure)| {
+            // Whether a failed server may be skipped depends on the next one, so check at each
+            // step.
+            walk.blocking_error = walk.failures.iter().find_map(|(failed, failure)| {
                 failure.forbid_fallback(&self.http, failed, next.as_ref())
             });
             if walk.blocking_error.is_some() {
                 return walk;
             }
+
             let Some(server) = next else {
                 return walk;
             };
@@ -273,7 +292,7 @@ impl Servers {
     async fn load_manifests(&mut self, wanted: &Requirement) -> Result<(), Fault> {
         // An unreadable configuration may name private servers, so do not use the public one.
         if !self.is_named()
-            && let Some(fault) = &self.unreadable
+            && let Some(fault) = &self.config_error
         {
             return Err(fault.clone());
         }
@@ -283,11 +302,11 @@ impl Servers {
         }
 
         let walk = self.walk_route(wanted);
-        let first = walk
+        let first_failure = walk
             .failures
             .first()
             .map(|(_, failure)| failure.fault.clone());
-        match walk.blocking_error.or(first) {
+        match walk.blocking_error.or(first_failure) {
             Some(fault) if walk.manifests.is_empty() => Err(self.mention_origin(wanted, fault)),
             _ => Ok(()),
         }
@@ -332,20 +351,17 @@ impl Servers {
     /// The files of a rock in the loaded manifests, the preferred one first: by server, releases
     /// before pre-releases, then the newest.
     pub fn offers(&self, wanted: &Requirement) -> Vec<Offer> {
-        let of_server = |(server, manifest): (Server, &Manifest)| {
+        let mut offers = Vec::new();
+        for (server, manifest) in self.walk_route(wanted).manifests {
             let mut files = manifest.files(&wanted.name);
             files
                 .sort_by_key(|file| (file.version.is_development(), file.version.is_pre_release()));
-            files.into_iter().map(move |file| Offer {
+            offers.extend(files.into_iter().map(|file| Offer {
                 server: server.clone(),
                 file,
-            })
-        };
-        self.walk_route(wanted)
-            .manifests
-            .into_iter()
-            .flat_map(of_server)
-            .collect()
+            }));
+        }
+        offers
     }
 
     /// The rocks in the namespace of `pattern` whose names contain its name.
@@ -383,6 +399,7 @@ impl Servers {
         self.collect_offers(wanted)
     }
 
+    /// Loads the manifests of a rock's route, and adds the rock's files that they leave out.
     async fn fill_indexes(
         &mut self,
         wanted: &Requirement,
@@ -390,6 +407,8 @@ impl Servers {
     ) -> Result<(), Fault> {
         self.load_manifests(wanted).await?;
         for server in self.route(wanted) {
+            // Walk again for each server: the search on the previous one may have failed, and so
+            // ended the route.
             let is_reached = self
                 .walk_route(wanted)
                 .manifests
@@ -411,13 +430,14 @@ impl Servers {
         Ok(())
     }
 
+    /// Returns the offers. A server that must not be skipped is an error only if no server before
+    /// it has a matching version.
     fn collect_offers(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
         let offers = self.offers(wanted);
-        if self.walk_route(wanted).blocking_error.is_some()
-            && !offers
-                .iter()
-                .any(|offer| wanted.can_select(&offer.file.version))
-        {
+        let has_match = offers
+            .iter()
+            .any(|offer| wanted.can_select(&offer.file.version));
+        if !has_match && self.walk_route(wanted).blocking_error.is_some() {
             return Err(self.not_found(wanted));
         }
         self.warn_of_failure(wanted);
@@ -436,9 +456,10 @@ impl Servers {
             .ok_or_else(|| self.not_found(wanted))
     }
 
-    /// The first rock with a usual name for a plugin. Anyone may have published that name on the
-    /// public server. So that server counts only if the user named it; for a plugin that is
-    /// installed, only on the command line.
+    /// Guesses the rock of a plugin: `kong-plugin-NAME`, `NAME` or `kong-NAME`.
+    ///
+    /// Anyone may have published such a name on the public server. So kctl uses that server only if
+    /// the user chose it. For an installed plugin, they must do so on the command line.
     pub async fn find_rock_for_plugin(
         &mut self,
         plugin: &str,
@@ -466,11 +487,12 @@ impl Servers {
                 .position(|server| server.label == offer.server.label)
         };
         let Some(offer) = offers.iter().min_by_key(server_rank) else {
-            return self
-                .walk_route(&usual_names[0])
-                .blocking_error
-                .or_else(|| self.first_failure().cloned())
-                .map_or(Ok(None), Err);
+            // A server that has failed may have the rock.
+            let blocking_error = self.walk_route(&usual_names[0]).blocking_error;
+            return match blocking_error.or_else(|| self.first_failure().cloned()) {
+                Some(fault) => Err(fault),
+                None => Ok(None),
+            };
         };
         let version = offer.file.version.to_string();
         Ok(Some(RockOrigin {
@@ -482,8 +504,32 @@ impl Servers {
 
     /// Says where kctl has looked and which server failed, and suggests other versions or names.
     pub fn not_found(&self, wanted: &Requirement) -> Fault {
-        let name = wanted.full_name();
         let walk = self.walk_route(wanted);
+        let (message, hint) = self.describe_missing_rock(wanted, &walk);
+
+        let with_cause = |fault: &Fault| {
+            Fault::new(
+                fault.code.clone(),
+                format!("{message}; and {}", fault.message),
+            )
+        };
+        let fault = match (&walk.blocking_error, walk.failures.first()) {
+            (Some(blocking_error), _) => {
+                with_cause(blocking_error).hint(blocking_error.hint.clone())
+            }
+            (None, Some((_, skipped))) => with_cause(&skipped.fault).hint(hint),
+            (None, None) => Fault::new(Code::ROCK_NOT_FOUND, message.clone()).hint(hint),
+        };
+        self.mention_origin(wanted, fault)
+    }
+
+    /// Returns the message and the hint for a rock that the servers of `walk` do not list.
+    fn describe_missing_rock(
+        &self,
+        wanted: &Requirement,
+        walk: &RouteWalk<'_>,
+    ) -> (String, String) {
+        let name = wanted.full_name();
         let rock = wanted
             .version()
             .map_or_else(|| name.clone(), |version| format!("{name} {version}"));
@@ -501,12 +547,13 @@ impl Servers {
             .collect();
         versions.dedup();
         versions.truncate(MAX_VERSIONS_SHOWN);
-        let similar_names =
-            Manifest::suggest_names(self.names(wanted).into_iter(), &wanted.name).into_iter();
-        let similar_names: Vec<String> = similar_names
-            .map(|similar_names| full_name(wanted.namespace.as_deref(), similar_names))
-            .collect();
-        let (message, hint) = match (&versions[..], &similar_names[..]) {
+        let similar_names: Vec<String> =
+            Manifest::suggest_names(self.names(wanted).into_iter(), &wanted.name)
+                .into_iter()
+                .map(|name| full_name(wanted.namespace.as_deref(), name))
+                .collect();
+
+        match (&versions[..], &similar_names[..]) {
             ([], []) => (
                 missing,
                 format!("kctl plugin search WORD; for a directory write ./{name}"),
@@ -519,52 +566,29 @@ impl Servers {
                 format!("{missing}; there are {}", versions.join(", ")),
                 format!("name one of them, e.g. {name}@{}", versions[0]),
             ),
-        };
-
-        let with_cause = |fault: &Fault| {
-            Fault::new(
-                fault.code.clone(),
-                format!("{message}; and {}", fault.message),
-            )
-        };
-        let fault = match (&walk.blocking_error, walk.failures.first()) {
-            (Some(blocking_error), _) => {
-                with_cause(blocking_error).hint(blocking_error.hint.clone())
-            }
-            (None, Some((_, down))) => with_cause(&down.fault).hint(hint),
-            (None, None) => Fault::new(Code::ROCK_NOT_FOUND, message.clone()).hint(hint),
-        };
-        self.mention_origin(wanted, fault)
+        }
     }
 
-    /// Downloads the first file of a version that arrives: another file of the same server, or that
-    /// of a mirror.
+    /// Downloads a rock of an exact version. If a file is missing or its server is down, this tries
+    /// the next offer: another file of the same server, or that of a mirror.
     pub async fn download(&self, wanted: &Requirement) -> Result<(Offer, Vec<u8>), Fault> {
+        let mut offers = self.offers(wanted);
+        offers.retain(|offer| Some(&offer.file.version) == wanted.version());
+
         let mut failures: Vec<(Server, Failure)> = Vec::new();
-        for offer in self
-            .offers(wanted)
-            .into_iter()
-            .filter(|offer| Some(&offer.file.version) == wanted.version())
-        {
-            let mut others = failures
-                .iter()
-                .filter(|(failed, _)| *failed != offer.server);
-            if let Some(blocking_error) = others.find_map(|(failed, why)| {
-                why.forbid_fallback(&self.http, failed, Some(&offer.server))
-            }) {
-                return Err(blocking_error);
-            }
+        for offer in offers {
+            self.ensure_fallback_is_allowed(&failures, &offer.server)?;
 
             let name = offer.file.to_string();
-            match offer
+            let result = offer
                 .server
                 .fetch_file(&self.http, &name, MAX_COMPRESSED)
-                .await
-            {
+                .await;
+            match result {
                 Ok(bytes) => {
-                    failures
-                        .iter()
-                        .for_each(|(_, failure)| self.host.report_skipped(&failure.fault.message));
+                    for (_, failure) in &failures {
+                        self.host.report_skipped(&failure.fault.message);
+                    }
                     return Ok((offer, bytes));
                 }
                 Err(Failure {
@@ -574,11 +598,28 @@ impl Servers {
                 Err(failure) => failures.push((offer.server, failure)),
             }
         }
-        let first = failures.into_iter().next();
-        Err(first.map_or_else(
-            || self.not_found(wanted),
-            |(_, failure)| self.mention_origin(wanted, failure.fault),
-        ))
+
+        match failures.into_iter().next() {
+            Some((_, failure)) => Err(self.mention_origin(wanted, failure.fault)),
+            None => Err(self.not_found(wanted)),
+        }
+    }
+
+    /// Fails unless kctl may ask `next` after these failures. It may always ask the same server for
+    /// another file.
+    fn ensure_fallback_is_allowed(
+        &self,
+        failures: &[(Server, Failure)],
+        next: &Server,
+    ) -> Result<(), Fault> {
+        for (failed, failure) in failures {
+            if failed != next
+                && let Some(fault) = failure.forbid_fallback(&self.http, failed, Some(next))
+            {
+                return Err(fault);
+            }
+        }
+        Ok(())
     }
 }
 

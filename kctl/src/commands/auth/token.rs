@@ -20,10 +20,10 @@ pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
             let request = CreateTokenRequest {
                 role: args.role,
                 group: args.group,
-                ttl_ms: millis(args.life.ttl),
+                ttl_ms: millis(args.creation.ttl),
                 uses: 0,
                 name: args.name,
-                reason: args.life.reason.text,
+                reason: args.creation.reason.text,
             };
             let new_token = create(&ctx.client, request).await?;
             ctx.printer
@@ -101,10 +101,10 @@ pub async fn create_join_token(
     let request = CreateTokenRequest {
         role: role.into(),
         group: args.group.clone(),
-        ttl_ms: millis(args.life.ttl),
+        ttl_ms: millis(args.creation.ttl),
         uses: args.uses,
         name: String::new(),
-        reason: args.life.reason.text,
+        reason: args.creation.reason.text,
     };
     let new_token = create(&ctx.client, request).await?;
     ctx.printer

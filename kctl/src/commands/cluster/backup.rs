@@ -78,24 +78,34 @@ fn print_backup(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome 
         manifest,
     };
     printer.print_value(&output, &format!("backup/{}", path.display()), || {
-        let mut out = format!(
-            "✔ {} is complete: {bytes} bytes, written {} by kctl {}\n  epoch {}, log index {}, {}, {}\n",
-            path.display(),
-            manifest.created_at,
-            manifest.kctl,
-            manifest.epoch,
-            manifest.index,
-            plural::count(manifest.nodes, "node"),
-            plural::count(manifest.releases, "release")
-        );
-        for plugin in &manifest.plugins {
-            out.push_str(&format!("  {} {} in group {}   {}\n", plugin.name, plugin.version, plugin.group, plugin.digest));
-        }
-        for id in &manifest.live_operations {
-            out.push_str(&format!("  operation {id} had not ended; restoring aborts it\n"));
-        }
-        out
+        describe_backup(path, bytes, manifest)
     })
+}
+
+fn describe_backup(path: &Path, bytes: u64, manifest: &Manifest) -> String {
+    let mut out = format!(
+        "✔ {} is complete: {bytes} bytes, written {} by kctl {}\n  \
+         epoch {}, log index {}, {}, {}\n",
+        path.display(),
+        manifest.created_at,
+        manifest.kctl,
+        manifest.epoch,
+        manifest.index,
+        plural::count(manifest.nodes, "node"),
+        plural::count(manifest.releases, "release")
+    );
+    for plugin in &manifest.plugins {
+        out.push_str(&format!(
+            "  {} {} in group {}   {}\n",
+            plugin.name, plugin.version, plugin.group, plugin.digest
+        ));
+    }
+    for id in &manifest.live_operations {
+        out.push_str(&format!(
+            "  operation {id} had not ended; restoring aborts it\n"
+        ));
+    }
+    out
 }
 
 pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
@@ -123,12 +133,15 @@ pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
         }
         if result.members.len() > 1 {
             out.push_str(&format!(
-                "  then on each other member: kctl cluster restore {} --epoch {} --config ITS-CONFIGURATION\n",
+                "  then on each other member: \
+                 kctl cluster restore {} --epoch {} --config ITS-CONFIGURATION\n",
                 args.file.display(),
                 result.epoch
             ));
         }
-        out.push_str("  start the member, then approve the agents: kctl node approve --all-nodes\n");
+        out.push_str(
+            "  start the member, then approve the agents: kctl node approve --all-nodes\n",
+        );
         out
     })
 }

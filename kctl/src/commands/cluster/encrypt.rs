@@ -34,6 +34,7 @@ pub async fn run(
         };
         let response = ctx.client.unary(AuthApi::encrypt, request).await?;
 
+        // Save the token at once: later responses do not repeat it.
         if !response.token.is_empty() {
             let to_https = |url: &String| url.replacen("http://", "https://", 1);
             let context = Context {
@@ -62,7 +63,8 @@ pub async fn run(
         }
         if tokio::time::Instant::now() > deadline {
             eprintln!(
-                "plain connections are still accepted; to continue: kctl cluster encrypt, if necessary with --force"
+                "plain connections are still accepted; to continue: kctl cluster encrypt, \
+                 if necessary with --force"
             );
             return Err(CliError::Unfinished);
         }

@@ -4,6 +4,9 @@
 //! 1. Read member.toml and check it against the command line, or generate one.
 //! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
 //! 3. On the first member, print the commands with which other machines join.
+//!
+//! The command may be repeated after a failure, so any part may exist already. A member's
+//! *store* is its Raft data, which it has once it has run.
 
 mod login;
 
@@ -134,7 +137,8 @@ fn start_over_hint(config: &Config) -> String {
     let id = config.id;
     let data_dir = config.data_dir.display();
     format!(
-        "to start over: kctl cluster remove {id}, stop the member, delete {MEMBER_CONFIG} and {data_dir}"
+        "to start over: kctl cluster remove {id}, stop the member, \
+         delete {MEMBER_CONFIG} and {data_dir}"
     )
 }
 
@@ -193,8 +197,9 @@ async fn generate_config(
     let certificate_subject = Keys::new(identity::load_certificates(&config)?)?
         .holder()
         .map(|holder| holder.subject);
-    if identity::has_store(&config) || (certificate_subject.is_some() && members_to_join.is_none())
-    {
+    let has_joined_before = certificate_subject.is_some();
+    let starts_new_cluster = members_to_join.is_none();
+    if identity::has_store(&config) || (has_joined_before && starts_new_cluster) {
         let data_dir = config.data_dir.display();
         let hint = format!("restore that file; or, to start over, delete {data_dir}");
         return Err(conflict_error(
@@ -230,6 +235,7 @@ impl Member<'_> {
         let config = &self.config;
         let certificates = self.certificates()?;
         let has_store = identity::has_store(config);
+        // Before the member's first start, a certificate for other addresses does not count.
         let is_certified = !certificates.chain.is_empty()
             && (has_store
                 || CertificateNames::from_config(config)?.match_certificate(&certificates));

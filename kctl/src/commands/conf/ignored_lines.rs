@@ -51,7 +51,8 @@ pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> O
             Code::KONG_VERSION_NEEDED,
             format!("{path} lists plugins in `{CUSTOM_PLUGINS}`, which Kong reads only before 1.0"),
             format!(
-                "add the version of Kong, for example --kong 0.13.1; from Kong 1.0 on, write `{key} = {names}` instead"
+                "add the version of Kong, for example --kong 0.13.1; from Kong 1.0 on, \
+                 write `{key} = {names}` instead"
             ),
         )),
     }
@@ -86,7 +87,10 @@ pub fn collect_warnings(conf: &NodeConf, key: &str) -> Vec<String> {
         )
     }));
     warnings.extend(merge_custom_plugins(kong_conf, key).map(|names| {
-        format!("`{CUSTOM_PLUGINS}` has no effect from Kong 1.0 on: write `{key} = {names}`, or add --kong VERSION for an older Kong")
+        format!(
+            "`{CUSTOM_PLUGINS}` has no effect from Kong 1.0 on: write `{key} = {names}`, or add \
+             --kong VERSION for an older Kong"
+        )
     }));
     warnings
 }

@@ -79,7 +79,8 @@ pub fn ensure_not_only_bundled(
         .filter(|name| !remove.contains(name))
         .collect();
     let message = format!(
-        "{} loads `{name}` as a part of `bundled`, which stands for all plugins that come with Kong",
+        "{} loads `{name}` as a part of `bundled`, \
+         which stands for all plugins that come with Kong",
         args.conf.display()
     );
     Err(Fault::new(Code::PLUGIN_IN_BUNDLED, message)

@@ -44,6 +44,7 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     let mut files = Files::read(ctx, &args.files)?;
     let (installs, resolved) = plugins::resolve_missing(ctx, &files, &args.servers).await?;
     if !installs.is_empty() {
+        // Show the installs together with the changes that can be compared already, and ask.
         let (comparable_files, after_installs) =
             defer_configs_of_installs(ctx, &files, &installs).await?;
         let comparison = compare(ctx, &comparable_files.request).await?;
@@ -86,6 +87,7 @@ pub async fn install_and_apply(
     )?;
     check_before_install(ctx, &files).await?;
 
+    // The request id and the timeout belong to the install, and no second question follows it.
     let flow = FlowArgs {
         timeout: None,
         request_id: None,
@@ -94,6 +96,7 @@ pub async fn install_and_apply(
     };
     let watch = args.rollout.watch;
     install::run(ctx, args, sources).await?;
+    // After a dry run or with --detach, the nodes do not have the plugin yet.
     if files.request.configs.is_empty() || flow.dry_run || flow.detach {
         return Ok(());
     }

@@ -17,7 +17,8 @@ use crate::fail::Outcome;
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.
 ///
-/// `fingerprint` is that of a saved plan.
+/// A fingerprint identifies the state of Kong that was compared. The argument is that of a saved
+/// plan; if Kong has another by now, nothing is applied.
 pub async fn confirm_and_apply(
     ctx: &CommandContext,
     request: ConfigsRequest,

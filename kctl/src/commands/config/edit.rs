@@ -45,13 +45,16 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         } else {
             set_field(&mut values, path, value.clone())
         };
-        result
-            .and_then(|()| set_field(&mut with_nulls, path, value))
-            .map_err(|part| {
-                let message = format!("{path}: {part} is not a record, so it has no fields");
-                CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
-            })?;
+        if let Err(part) = result.and_then(|()| set_field(&mut with_nulls, path, value)) {
+            let message = format!("{path}: {part} is not a record, so it has no fields");
+            return Err(CliError::usage(
+                Code::CONFIG_FIELD_INVALID,
+                message,
+                "see kctl config get",
+            ));
+        }
     }
+
     config.config = values.to_string();
     config.enabled = args.enabled.or(config.enabled);
     config.instance_name = args.instance_name.unwrap_or(config.instance_name);

@@ -18,8 +18,8 @@ const MIN_DISTINCTIVE_LENGTH: usize = 5;
 pub struct EnvValues(BTreeSet<String>);
 
 impl EnvValues {
-    /// The values that files use, and those of the other variables: Kong can have them from an
-    /// earlier file.
+    /// Collects the values that the files have `used`, and those of all other `DECK_` variables.
+    /// Kong may have the latter from an earlier file, so they can appear as old values.
     pub fn new(used: impl IntoIterator<Item = String>) -> Self {
         let deck_variables =
             std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"DECK_"));
@@ -32,8 +32,8 @@ impl EnvValues {
             // The value is inserted before the file is parsed, so YAML can split, fold or unescape
             // it.
             for quote in ["", "'", "\""] {
-                values
-                    .add(&declarative::read(&format!("{quote}{value}{quote}")).unwrap_or_default());
+                let parsed = declarative::read(&format!("{quote}{value}{quote}"));
+                values.add(&parsed.unwrap_or_default());
             }
             values
                 .0

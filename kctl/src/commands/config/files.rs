@@ -35,7 +35,13 @@ pub struct Files {
 impl Files {
     /// Reads all files as one configuration. Prints their problems, if any, and fails then.
     pub fn read(ctx: &CommandContext, args: &FilesArgs) -> Outcome<Self> {
-        Self::parse(args).or_else(|report| report.print(ctx).and(Err(CliError::LintErrors)))
+        match Self::parse(args) {
+            Ok(files) => Ok(files),
+            Err(report) => {
+                report.print(ctx)?;
+                Err(CliError::LintErrors)
+            }
+        }
     }
 
     /// The error is a report that has only problems.
@@ -65,27 +71,12 @@ impl Files {
         {
             return Err(DiffOutput::from_problems(vec![conflict.into()]));
         }
-        if let Some(workspace) = document
-            .workspace
-            .as_ref()
-            .filter(|name| *name != "default")
+        if let Some(workspace) = &document.workspace
+            && workspace != "default"
         {
-            let file = sources
-                .first()
-                .map(|source| source.name.to_owned())
-                .unwrap_or_default();
-            return Err(DiffOutput::from_problems(vec![ProblemOutput {
-                code: Code::CONFIG_UNSUPPORTED,
-                message: format!(
-                    "the file is for workspace {workspace}, but kctl manages only the default one"
-                ),
-                place: FilePosition {
-                    file,
-                    line: 0,
-                    path: "_workspace".into(),
-                },
-                hint: "use decK for other workspaces".into(),
-            }]));
+            let file = sources.first().map_or("", |source| source.name);
+            let problem = unsupported_workspace(file, workspace);
+            return Err(DiffOutput::from_problems(vec![problem]));
         }
 
         let request = ConfigsRequest {
@@ -135,6 +126,21 @@ impl Files {
     }
 }
 
+fn unsupported_workspace(file: &str, workspace: &str) -> ProblemOutput {
+    ProblemOutput {
+        code: Code::CONFIG_UNSUPPORTED,
+        message: format!(
+            "the file is for workspace {workspace}, but kctl manages only the default one"
+        ),
+        place: FilePosition {
+            file: file.to_owned(),
+            line: 0,
+            path: "_workspace".into(),
+        },
+        hint: "use decK for other workspaces".into(),
+    }
+}
+
 /// Returns the name and content of every file in or below `paths`.
 fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, Vec<u8>)>, Box<DiffOutput>> {
     let read_error =
@@ -163,12 +169,15 @@ fn list_files(root: &Path) -> io::Result<Vec<PathBuf>> {
         let is_config = ["yaml", "yml", "json"]
             .iter()
             .any(|known| extension.eq_ignore_ascii_case(known));
-        // Links can lead in a circle, or to one file twice as in a mounted ConfigMap.
-        if !(is_config || path.is_dir())
-            || !visited_paths.insert(path.canonicalize().unwrap_or_else(|_| path.clone()))
-        {
+        if !is_config && !path.is_dir() {
             continue;
         }
+        // Links can lead in a circle, or to one file twice as in a mounted ConfigMap.
+        let real_path = path.canonicalize().unwrap_or_else(|_| path.clone());
+        if !visited_paths.insert(real_path) {
+            continue;
+        }
+
         if path.is_dir() {
             for entry in path.read_dir()? {
                 pending_paths.insert(entry?.path());

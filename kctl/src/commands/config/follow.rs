@@ -61,24 +61,7 @@ pub async fn wait_and_print(
     }
 
     ctx.printer.print_value(&inline_json(&report), &name, || {
-        let mark = if newest.refused.is_empty() && !own_revision.worse {
-            "✔"
-        } else {
-            "▲"
-        };
-        let checked = match own_revision.checked.as_str() {
-            "" if newest.number == revision => "not checked (a member runs an older kctl)",
-            "" => "not checked (a newer revision came during the watch)",
-            checked => checked,
-        };
-        let undo = format!(
-            "   undo: {}",
-            SuggestedCommand::new("config undo").group(group)
-        );
-        format!(
-            "{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n",
-            newest.summary
-        )
+        describe_result(revision, &own_revision, &newest, group)
     })?;
 
     for problem in &newest.refused {
@@ -150,6 +133,34 @@ fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> Config
     }
     revision.checked = values.mask_text(&revision.checked);
     revision
+}
+
+/// The last line after a revision that was not found harmful. `newest` is the one that Kong has
+/// now.
+fn describe_result(
+    revision: u32,
+    own_revision: &ConfigRevisionView,
+    newest: &ConfigRevisionView,
+    group: &str,
+) -> String {
+    let mark = if newest.refused.is_empty() && !own_revision.worse {
+        "✔"
+    } else {
+        "▲"
+    };
+    let checked = match own_revision.checked.as_str() {
+        "" if newest.number == revision => "not checked (a member runs an older kctl)",
+        "" => "not checked (a newer revision came during the watch)",
+        checked => checked,
+    };
+    let undo = format!(
+        "   undo: {}",
+        SuggestedCommand::new("config undo").group(group)
+    );
+    format!(
+        "{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n",
+        newest.summary
+    )
 }
 
 /// Says whether a harmful revision was undone. `newest` is the revision that Kong has now.

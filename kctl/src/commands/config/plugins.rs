@@ -82,11 +82,12 @@ pub async fn resolve_missing(
             let entry = find_entry(&entries, package);
             check_version(entry, package)?;
 
-            // A file may name a rock whose plugin was first installed from a path.
+            // The entry may name a rock whose plugin was installed from a path. Only the packed
+            // release shows that the group has it already.
             let current = find_installed(&installed, package.plugin.as_str());
-            if current.is_some_and(|current| current.digest == package.digest().to_string())
-                && find_installed(&installed, &entry.name).is_none()
-            {
+            let has_release =
+                current.is_some_and(|current| current.digest == package.digest().to_string());
+            if has_release && find_installed(&installed, &entry.name).is_none() {
                 continue;
             }
             installs.push(Install {
@@ -128,6 +129,7 @@ async fn batch_missing_entries<'a>(
         ..Options::default()
     };
     let mut batches = Vec::new();
+    // The position in `batches` of the shared request, once it exists.
     let mut shared_index = None;
     let mut shared_rocks = BTreeMap::new();
     for entry in &files.plugins {
@@ -144,6 +146,7 @@ async fn batch_missing_entries<'a>(
         };
         let reference = build_reference(entry, found_rock.as_ref())?;
 
+        // An index past the end starts a new batch.
         let index = if joins_shared_request(&reference, &mut shared_rocks, servers)? {
             *shared_index.get_or_insert(batches.len())
         } else {
@@ -269,11 +272,15 @@ async fn find_rock(
         .find_rock_for_plugin(&entry.name, installed_plugin.is_some())
         .await?;
     found.ok_or_else(|| {
-        let message =
-            format!("{}: {} is not installed, and the file names no source", entry.place, entry.name);
-        let hint =
-            "add `source` with a path, a URL or the name of a rock; or name its server with --rocks-server";
-        Fault::new(Code::CONFIG_PLUGIN_NOT_ENABLED, message).hint(hint).into()
+        let message = format!(
+            "{}: {} is not installed, and the file names no source",
+            entry.place, entry.name
+        );
+        let hint = "add `source` with a path, a URL or the name of a rock; \
+            or name its server with --rocks-server";
+        Fault::new(Code::CONFIG_PLUGIN_NOT_ENABLED, message)
+            .hint(hint)
+            .into()
     })
 }
 

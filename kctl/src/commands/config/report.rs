@@ -152,20 +152,7 @@ impl DiffOutput {
         let mut text: String = self.installs.iter().map(Install::render).collect();
         text.extend(self.changes.iter().map(describe_change));
 
-        if self.changes.is_empty() && !self.installs.is_empty() {
-            text += "plugins to install";
-        } else if self.changes.is_empty() {
-            text += "no differences";
-        } else {
-            let mut counts = Vec::new();
-            for action in [Action::Create, Action::Update, Action::Delete] {
-                let count = self.changes.iter().filter(|c| c.action == action).count();
-                if count > 0 {
-                    counts.push(format!("{count} to {action}"));
-                }
-            }
-            text += &counts.join(", ");
-        }
+        text += &self.summarize_changes();
         text += &format!("; {} as in Kong\n", self.unchanged);
 
         if self.after_installs > 0 {
@@ -182,6 +169,25 @@ impl DiffOutput {
             text += &format!("left to decK: {}\n", others.join(", "));
         }
         text
+    }
+
+    /// For example `2 to create, 1 to delete`.
+    fn summarize_changes(&self) -> String {
+        if self.changes.is_empty() && !self.installs.is_empty() {
+            return "plugins to install".to_owned();
+        }
+        if self.changes.is_empty() {
+            return "no differences".to_owned();
+        }
+
+        let mut counts = Vec::new();
+        for action in [Action::Create, Action::Update, Action::Delete] {
+            let count = self.changes.iter().filter(|c| c.action == action).count();
+            if count > 0 {
+                counts.push(format!("{count} to {action}"));
+            }
+        }
+        counts.join(", ")
     }
 }
 

@@ -1,4 +1,7 @@
 //! `kctl config list | get | export`: prints plugin configurations, as a table or as a decK file.
+//!
+//! A configuration's *scope* is the service, route, consumer and consumer group that it applies to.
+//! Of a plugin's configurations that apply to a request, the most specific is the *effective* one.
 
 use kctl_control_plane::plugin_config::parse_entry;
 use kctl_kong_config::deck;
@@ -31,8 +34,8 @@ impl Secrets {
     }
 }
 
-/// Fetches all configurations of a group. With a `describe_scope`, the leader sets
-/// `effective_table` on those that apply to a request in that scope.
+/// Fetches all configurations of a group. With a `scope`, the leader sets `effective` on those that
+/// apply to a request in that scope.
 pub async fn fetch_configs(
     ctx: &CommandContext,
     group: &str,

@@ -1,4 +1,4 @@
-//! Opens the link in the user's browser, or says how to reach it.
+//! Opens the one-time login link of `kctl dashboard` in a browser, or says how to reach it.
 
 use std::process::Stdio;
 
@@ -17,7 +17,8 @@ pub async fn open(link: String, port: u16) {
 
     if is_set("SSH_CONNECTION") {
         eprintln!(
-            "▲ this is an ssh session. Forward the port from your own machine, then open the link there:"
+            "▲ this is an ssh session. Forward the port from your own machine, \
+             then open the link there:"
         );
         eprintln!("  ssh -N -L {port}:127.0.0.1:{port} USER@THIS-MACHINE");
     } else {

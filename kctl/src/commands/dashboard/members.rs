@@ -1,5 +1,5 @@
-//! The side of the proxy that faces the cluster: sends a request with the user's credentials to a
-//! member that answers.
+//! The side of `kctl dashboard`'s proxy that faces the cluster: sends a request with the user's
+//! credentials to a member that answers.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -121,8 +121,14 @@ impl Members {
         }
 
         unavailable.ok_or_else(|| {
-            Fault::new(Code::UNREACHABLE, format!("no member serves the dashboard: {}", failures.join("; ")))
-                .hint("check that the members run (kctl status), and that this machine can reach their HTTP port")
+            Fault::new(
+                Code::UNREACHABLE,
+                format!("no member serves the dashboard: {}", failures.join("; ")),
+            )
+            .hint(
+                "check that the members run (kctl status), \
+                 and that this machine can reach their HTTP port",
+            )
         })
     }
 

@@ -1,4 +1,5 @@
-//! Finds the local user at the other end of a loopback connection.
+//! Finds the local user at the other end of a loopback connection, in `/proc/net/tcp`.
+//! `kctl dashboard` accepts its cookie only from the user who logged in.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -25,7 +26,7 @@ impl Connected<IncomingStream<'_, TcpListener>> for Peer {
         else {
             return Self { uid: None };
         };
-        // The kernel may skip a line if the table changes during the read.
+        // Try twice: the kernel may skip a line if the table changes during the read.
         Self {
             uid: find_socket_owner(from, to).or_else(|| find_socket_owner(from, to)),
         }

@@ -1,4 +1,5 @@
-//! The side of the proxy that faces the browser: decides which requests reach a member.
+//! The side of `kctl dashboard`'s proxy that faces the browser: decides which requests reach a
+//! member. They get the user's credentials there, so other users and other sites must be kept out.
 
 use std::sync::Arc;
 
@@ -121,7 +122,8 @@ fn log_in(session: &Session, secret: &str, peer: Peer) -> Result<Response, Rejec
         }
         Login::Used => Err(Rejection::logged_out(
             "this link has already logged in another browser",
-            "Stop `kctl dashboard` with Ctrl-C, which logs that browser out. Run it again for a new link.",
+            "Stop `kctl dashboard` with Ctrl-C, which logs that browser out. \
+             Run it again for a new link.",
         )),
         Login::Unknown => Err(Rejection::logged_out(
             "this link is incomplete, or belongs to an earlier run of `kctl dashboard`",

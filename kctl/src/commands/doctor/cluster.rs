@@ -92,18 +92,16 @@ fn check_cluster(view: &StatusView, selected_nodes: &[String]) -> Result<Report,
 
 /// Findings without a leader. Every member reports the membership, even without a quorum.
 async fn diagnose_without_leader(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
-    let first = Finding::error(fault.code.clone(), &fault.message)
+    let no_leader = Finding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
-    let cluster = query::get_cluster(&ctx.client).await;
-    std::iter::once(first)
-        .chain(
-            cluster
-                .iter()
-                .flat_map(attention::find_member_problems)
-                .map(to_finding),
-        )
-        .collect()
+    let mut findings = vec![no_leader];
+    if let Ok(cluster) = query::get_cluster(&ctx.client).await {
+        for problem in attention::find_member_problems(&cluster) {
+            findings.push(to_finding(problem));
+        }
+    }
+    findings
 }
 
 /// All problems that the overview shows, the worst first.
@@ -118,7 +116,7 @@ pub fn list_findings(view: &StatusView) -> Vec<Finding> {
 
 fn to_finding(item: AttentionItem) -> Finding {
     let AttentionItem {
-        is_error: grave,
+        is_error,
         code,
         node,
         subject,
@@ -126,7 +124,7 @@ fn to_finding(item: AttentionItem) -> Finding {
         details,
         remedy,
     } = item;
-    let constructor = if grave {
+    let constructor = if is_error {
         Finding::error
     } else {
         Finding::warning

@@ -51,7 +51,8 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     let (mut facts, mut findings) = examine(&location).await;
     let initial_codes: Vec<Code> = findings.iter().map(|f| f.code.clone()).collect();
     let mut not_fixed = None;
-    // The errors of plugins that a repair added to the list, and then left out again.
+    // A repair may add a plugin to Kong's list, see it fail, and take it out again. Such errors
+    // count as fixed too.
     let mut codes_from_repairs = Vec::new();
 
     if args.fix {
@@ -88,6 +89,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         }
     }
 
+    // A problem is fixed if the last diagnosis no longer finds it.
     let remaining_codes: Vec<&Code> = findings.iter().map(|f| &f.code).collect();
     let mut fixed: Vec<Code> = initial_codes
         .into_iter()

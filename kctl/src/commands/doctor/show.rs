@@ -1,4 +1,4 @@
-//! Formats findings for people.
+//! Formats the findings of `kctl doctor` as text: each with its code, its details and its fix.
 
 use kctl_doctor::{Finding, Repair, Severity};
 

@@ -47,7 +47,8 @@ const SECTIONS: [Section; 7] = [
     Section {
         family: "kong",
         heading: "Kong",
-        about: "Reported by agents and `kctl doctor`, about a node's Kong, its configuration and its plugins.",
+        about: "Reported by agents and `kctl doctor`, about a node's Kong, \
+            its configuration and its plugins.",
     },
     Section {
         family: "package",
@@ -57,7 +58,8 @@ const SECTIONS: [Section; 7] = [
     Section {
         family: "lint",
         heading: "Linter",
-        about: "Rules of `kctl plugin lint`. `--policy RULE=LEVEL` changes a level, except that of errors.",
+        about: "Rules of `kctl plugin lint`. `--policy RULE=LEVEL` changes a level, \
+            except that of errors.",
     },
 ];
 

@@ -76,7 +76,8 @@ fn generated_pages_are_up_to_date() {
             fs::read_to_string(repository_root().join("docs").join(name)).unwrap_or_default();
         assert!(
             committed == text,
-            "docs/{name} is out of date; regenerate it: cargo run --bin kctl -- manual --markdown docs"
+            "docs/{name} is out of date; regenerate it: \
+             cargo run --bin kctl -- manual --markdown docs"
         );
     }
 }

@@ -47,14 +47,21 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
 
     let count = plural::count(response.nodes.len(), "node");
     let version = response.version;
-    finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view| match view {
-        Some(view) => format!(
-            "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
-            view.id,
-            describe_duration(view)
-        ),
-        None => format!("✔ kctl already manages {plugin} {version}\n"),
-    })
+    finish(
+        ctx,
+        accepted,
+        &args.flow,
+        &format!("plugin/{plugin}"),
+        |view| match view {
+            Some(view) => format!(
+                "✔ kctl manages {plugin} {version} on {count}; \
+                 its files are unchanged (operation {}{})\n",
+                view.id,
+                describe_duration(view)
+            ),
+            None => format!("✔ kctl already manages {plugin} {version}\n"),
+        },
+    )
     .await
 }
 

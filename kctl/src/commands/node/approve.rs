@@ -1,5 +1,5 @@
-//! `kctl node approve`: accepts rejected nodes, such as those that followed a cluster of another
-//! epoch.
+//! `kctl node approve`: accepts nodes that the cluster rejects, for example after it was restored
+//! from a backup.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

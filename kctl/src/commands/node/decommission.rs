@@ -20,24 +20,17 @@ use crate::fail::{CliError, Outcome};
 use crate::progress::WaitThrottle;
 use crate::query::get_node;
 
-const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
-                    if it shares a database with other nodes, it needs every plugin that they configure from now on";
+const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins; \
+    stop its agent, but keep its lua_dir, from which Kong loads them\n  \
+    if it shares a database with other nodes, \
+    it needs every plugin that they configure from now on";
 
 pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
-    let dry_run = args.why.dry_run;
+    let dry_run = args.change.dry_run;
     if !args.yes && !dry_run && !args.cancel {
-        confirmation::ensure_terminal("decommissioning a node")?;
-        let consequence = match (args.attest, args.keep_plugins) {
-            (true, _) => "will be forgotten at once",
-            (_, true) => "will keep its plugins, but kctl will no longer manage them",
-            _ => "will lose every plugin that kctl installed",
-        };
-        eprintln!(
-            "{} {consequence}. Its agent will be rejected until you approve it.",
-            args.node
-        );
-        confirmation::require_typed_word("the node's name", &args.node)?;
+        confirm(&args)?;
     }
+    // An older leader would ignore these options.
     if args.cancel {
         ctx.client.require_level(Level::THREE, "--cancel").await?;
     } else if args.keep_plugins {
@@ -49,7 +42,7 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     let request = DecommissionRequest {
         node: args.node.clone(),
         attested: args.attest,
-        reason: args.why.reason.text.clone(),
+        reason: args.change.reason.text.clone(),
         dry_run,
         keep_plugins: args.keep_plugins,
         cancel: args.cancel,
@@ -77,6 +70,22 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     print_result(ctx, &response, dry_run, result)
 }
 
+fn confirm(args: &DecommissionArgs) -> Outcome {
+    confirmation::ensure_terminal("decommissioning a node")?;
+    let consequence = if args.attest {
+        "will be forgotten at once"
+    } else if args.keep_plugins {
+        "will keep its plugins, but kctl will no longer manage them"
+    } else {
+        "will lose every plugin that kctl installed"
+    };
+    eprintln!(
+        "{} {consequence}. Its agent will be rejected until you approve it.",
+        args.node
+    );
+    confirmation::require_typed_word("the node's name", &args.node)
+}
+
 /// Waits until the node is decommissioned, and prints what it waits for.
 async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
     let start = Instant::now();
@@ -88,13 +97,12 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             Err(fault) => return Err(fault.into()),
         };
 
-        // Its agent registered again and was rejected.
-        if view.leaving.is_none()
-            && view
-                .conditions
-                .iter()
-                .any(|c| c.code == Code::NODE_DECOMMISSIONED)
-        {
+        // A decommissioned node is still listed if its agent registered again and was rejected.
+        let is_rejected = view
+            .conditions
+            .iter()
+            .any(|c| c.code == Code::NODE_DECOMMISSIONED);
+        if view.leaving.is_none() && is_rejected {
             return Ok(());
         }
         if view.leaving.is_none() && view.state == NodeState::Live && !view.group.is_empty() {

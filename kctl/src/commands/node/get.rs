@@ -1,5 +1,6 @@
 //! `kctl node get`: shows one node with its plugins and conditions.
 
+use kctl_shared::proto::v1::{FoundPluginView, NodeView};
 use kctl_shared::reach::state_on;
 
 use super::list::node_table;
@@ -10,58 +11,66 @@ use crate::query::get_node;
 
 pub async fn run(ctx: &CommandContext, id: String) -> Outcome {
     let view = get_node(ctx, &id).await?;
-    ctx.printer
-        .print_value(&view, &format!("node/{}", view.id), || {
-            let mut out = ctx.printer.render_table(&node_table([&view]));
-            if !view.plugins_setting.is_empty() {
-                let origin = if view.plugins_origin.is_empty() {
-                    "an unknown place"
-                } else {
-                    &view.plugins_origin
-                };
-                out.push_str(&format!(
-                    "  plugins = {}   from {origin}\n",
-                    view.plugins_setting
-                ));
-            }
+    let resource_name = format!("node/{}", view.id);
+    ctx.printer.print_value(&view, &resource_name, || {
+        ctx.printer.render_table(&node_table([&view])) + &describe_details(&view)
+    })
+}
 
-            for plugin in &view.plugins {
-                let state = state_on(&view, plugin);
-                out.push_str(&format!(
-                    "  {} {} {} {} {state}\n",
-                    symbol(state),
-                    plugin.name,
-                    plugin.version,
-                    plugin.stage
-                ));
-            }
+/// The lines below the node's row: Kong's `plugins` setting, the plugins, and the conditions.
+fn describe_details(view: &NodeView) -> String {
+    let mut out = String::new();
+    if !view.plugins_setting.is_empty() {
+        let origin = if view.plugins_origin.is_empty() {
+            "an unknown place"
+        } else {
+            &view.plugins_origin
+        };
+        out.push_str(&format!(
+            "  plugins = {}   from {origin}\n",
+            view.plugins_setting
+        ));
+    }
 
-            // Plugins that the agent found on the node, but that the control plane has not
-            // installed.
-            for plugin in &view.found {
-                let place = match plugin.dir.as_str() {
-                    _ if plugin.external => "a plugin server runs it",
-                    "" => "files not found",
-                    dir => dir,
-                };
-                let state = if plugin.loaded {
-                    "loaded"
-                } else {
-                    "not loaded"
-                };
-                let ownership = if plugin.method.is_empty() {
-                    "not managed by kctl"
-                } else {
-                    "unknown to this control plane"
-                };
-                out.push_str(&format!(
-                    "  ? {} {} {ownership}, {state}, {place}\n",
-                    plugin.name, plugin.version
-                ));
-            }
-            for condition in &view.conditions {
-                out.push_str(&format!("  ! {} {}\n", condition.code, condition.message));
-            }
-            out
-        })
+    for plugin in &view.plugins {
+        let state = state_on(view, plugin);
+        out.push_str(&format!(
+            "  {} {} {} {} {state}\n",
+            symbol(state),
+            plugin.name,
+            plugin.version,
+            plugin.stage
+        ));
+    }
+    out.extend(view.found.iter().map(describe_found_plugin));
+
+    for condition in &view.conditions {
+        out.push_str(&format!("  ! {} {}\n", condition.code, condition.message));
+    }
+    out
+}
+
+/// The line for a plugin that the agent found on the node, but that this control plane has not
+/// installed.
+fn describe_found_plugin(plugin: &FoundPluginView) -> String {
+    let place = match plugin.dir.as_str() {
+        _ if plugin.external => "a plugin server runs it",
+        "" => "files not found",
+        dir => dir,
+    };
+    let state = if plugin.loaded {
+        "loaded"
+    } else {
+        "not loaded"
+    };
+    // Only a plugin that kctl has placed has an install method.
+    let ownership = if plugin.method.is_empty() {
+        "not managed by kctl"
+    } else {
+        "unknown to this control plane"
+    };
+    format!(
+        "  ? {} {} {ownership}, {state}, {place}\n",
+        plugin.name, plugin.version
+    )
 }

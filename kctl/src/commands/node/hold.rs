@@ -34,13 +34,13 @@ async fn send_and_print(
     what: HoldChange,
     result: &str,
 ) -> Outcome {
-    let dry_run = args.why.dry_run;
+    let dry_run = args.change.dry_run;
     print_result(ctx, &send(ctx, args, what).await?, dry_run, result)
 }
 
 /// Holds nodes and prints the results of their agents' drain commands.
 pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
-    if args.why.dry_run {
+    if args.change.dry_run {
         let result = "held, and drained by its agent's command";
         return send_and_print(ctx, args, HoldChange::Drain, result).await;
     }
@@ -65,7 +65,8 @@ async fn wait_for_drain(ctx: &CommandContext, node: &str) -> Outcome<String> {
             ));
         }
         if find_condition(Code::NO_DRAIN_HOOK).is_some() {
-            let advice = "its agent has no drain command ([hooks]), so take the node out of its load balancer yourself";
+            let advice = "its agent has no drain command ([hooks]), \
+                so take the node out of its load balancer yourself";
             return Ok(format!("▲ {node} is held; {advice}\n"));
         }
         if view.drained {
@@ -75,7 +76,8 @@ async fn wait_for_drain(ctx: &CommandContext, node: &str) -> Outcome<String> {
         }
         if start.elapsed() > DRAIN_TIMEOUT {
             return Ok(format!(
-                "▲ {node} is held; its agent has not yet confirmed that it left the load balancer: kctl node get {node}\n"
+                "▲ {node} is held; its agent has not yet confirmed that it left the load \
+                 balancer: kctl node get {node}\n"
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -90,8 +92,8 @@ async fn send(
     let request = HoldNodesRequest {
         nodes: args.nodes,
         what: what.into(),
-        reason: args.why.reason.text,
-        dry_run: args.why.dry_run,
+        reason: args.change.reason.text,
+        dry_run: args.change.dry_run,
     };
     ctx.client.unary(NodeApi::hold, request).await
 }

@@ -3,6 +3,10 @@
 //! 1. Read agent.toml and check it against the command line, or generate one ([`settings`]).
 //! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
 //! 3. Let the cluster adopt the plugins that were installed with `--local` ([`takeover`]).
+//!
+//! The command may be repeated after a failure, so any part may exist already. The
+//! *ledger* is the agent's state file, and its *spec* the node's desired state. The *boot gate*
+//! corrects the node's plugins before Kong starts.
 
 mod settings;
 mod takeover;
@@ -80,6 +84,7 @@ pub async fn run(
         options.generate_config(&secret).await?
     };
     let is_new = matches!(file, AgentConfig::Missing(_));
+    // The agent takes plugins of `--local` over only if its configuration names their directory.
     let inherited_lua_dir = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
     let local =
         LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == *inherited_lua_dir);
@@ -92,6 +97,7 @@ pub async fn run(
         is_new,
         local,
     };
+
     let facts = node.gather_facts(file, &kong).await?;
     let mut plan = plan::plan_node(&machine::survey(kong.unit.as_deref())?, &facts);
 
@@ -146,6 +152,13 @@ async fn try_to_adopt(ctx: Outcome<CommandContext>, local: &LocalPlugins, node: 
     }
 }
 
+fn requires_boot_gate(kong_unit: &str) -> Result<bool, Fault> {
+    let required_units = machine::read_unit_property(kong_unit, "Requires")?;
+    Ok(required_units
+        .split(' ')
+        .any(|unit| unit == Service::Gate.unit()))
+}
+
 fn conflict_error(message: String, config: &Config) -> Fault {
     Fault::new(
         Code::ALREADY_SET_UP,
@@ -189,6 +202,7 @@ impl Node {
             );
             return Err(conflict_error(message, config).into());
         }
+
         // A node with a certificate needs no token, so the same line still works after the token
         // has expired.
         let stores_token = config.ephemeral && !matches!(file, AgentConfig::Current);
@@ -196,13 +210,10 @@ impl Node {
             self.token.check().await?;
         }
 
-        let requires = kong
-            .unit
-            .as_deref()
-            .map(|unit| machine::read_unit_property(unit, "Requires"))
-            .transpose()?;
-        let has_gate =
-            requires.is_some_and(|units| units.split(' ').any(|unit| unit == Service::Gate.unit()));
+        let has_gate = match &kong.unit {
+            Some(unit) => requires_boot_gate(unit)?,
+            None => false,
+        };
         Ok(NodeFacts {
             config: file,
             is_running,
@@ -254,9 +265,12 @@ impl Node {
     fn replace_hint(&self, fault: Fault) -> Fault {
         let node = &self.config.node;
         match fault.code {
-            Code::WRONG_GROUPING => fault.hint("give --group the group that the token was created for"),
+            Code::WRONG_GROUPING => {
+                fault.hint("give --group the group that the token was created for")
+            }
             Code::NODE_ID_IN_USE | Code::CERTIFICATE_REVOKED if self.is_new => fault.hint(format!(
-                "choose another --name; or, if this machine replaces that node: kctl node approve {node}, then run this command again"
+                "choose another --name; or, if this machine replaces that node: \
+                 kctl node approve {node}, then run this command again"
             )),
             _ => self.token.replace_hint(fault),
         }
@@ -267,9 +281,13 @@ impl Role for Node {
     async fn join(&self) -> Result<(), Fault> {
         let state_dir = &self.config.state_dir;
         // Delete the state of a failed attempt under another name, or the agent would reject it.
-        let is_leftover = |name: &NodeId| self.is_new && *name != self.config.node;
-        if Ledger::peek(state_dir)
-            .is_ok_and(|state| state.spec.is_none() && state.node.as_ref().is_some_and(is_leftover))
+        if self.is_new
+            && let Ok(state) = Ledger::peek(state_dir)
+            && state.spec.is_none()
+            && state
+                .node
+                .as_ref()
+                .is_some_and(|name| *name != self.config.node)
         {
             fs::remove_dir_all(state_dir).map_err(|e| machine::write_error(state_dir, &e))?;
         }

@@ -11,14 +11,14 @@ use crate::fail::Outcome;
 pub async fn run(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     let request = ReconcileRequest {
         nodes: args.nodes,
-        reason: args.why.reason.text,
-        dry_run: args.why.dry_run,
+        reason: args.change.reason.text,
+        dry_run: args.change.dry_run,
     };
     let response = ctx.client.unary(NodeApi::reconcile, request).await?;
     print_result(
         ctx,
         &response,
-        args.why.dry_run,
+        args.change.dry_run,
         "asked to retry what failed; kctl node get shows the result",
     )
 }

@@ -122,6 +122,8 @@ fn describe_nodes(step: &StepView, limit: usize) -> String {
         };
         parts.push(count_states(nodes.iter().map(|node| node.status.as_str())) + &failed);
     }
+
+    // An operation that ended long ago keeps only the number of its successful nodes.
     if step.forgotten > 0 && (!parts.is_empty() || step.summary.is_empty()) {
         parts.push(format!("{} more without details", step.forgotten));
     }

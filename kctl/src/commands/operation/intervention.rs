@@ -1,5 +1,6 @@
-//! `pause | resume | promote | retry | excuse | abort`: sends the request to the leader, then
-//! follows the operation or prints the next command.
+//! `kctl operation pause | resume | promote | retry | excuse | abort`: sends the request to the
+//! leader, then follows the operation or prints the next command. The id may also name a batch, the
+//! operations that one command started together.
 
 use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
@@ -25,8 +26,8 @@ fn build_request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
         request_id: choose_request_id(&args.request_id)?,
         id: args.id.clone(),
-        reason: args.why.reason.text.clone(),
-        dry_run: args.why.dry_run,
+        reason: args.change.reason.text.clone(),
+        dry_run: args.change.dry_run,
     })
 }
 
@@ -79,7 +80,7 @@ fn print_effect(
         } else {
             "operation"
         };
-        if args.why.dry_run {
+        if args.change.dry_run {
             describe(&ctx.printer, view)
         } else {
             format!("{noun} {} {effect}\n", args.id)
@@ -90,7 +91,7 @@ fn print_effect(
 /// Sends the intervention and follows the operation. An abort succeeds when everything is as it
 /// was before the operation.
 pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
-    let step_in = build_request(&args.step_in)?;
+    let step_in = build_request(&args.intervention)?;
     let client = &ctx.client;
     let view = match action {
         Action::Resume => client.unary(OperationApi::resume, step_in).await?,
@@ -104,29 +105,28 @@ pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> O
         }
         Action::Abort => client.unary(OperationApi::abort, step_in).await?,
     };
-    if args.detach || args.step_in.why.dry_run {
+    if args.detach || args.intervention.change.dry_run {
         let effect = match action {
             Action::Resume => "continues",
             Action::Promote => "promoted",
             Action::Retry { .. } => "is retried",
             Action::Abort => "called off",
         };
-        return print_effect(ctx, &view, &args.step_in, effect);
+        return print_effect(ctx, &view, &args.intervention, effect);
     }
 
-    let views = if names_batch(&view, &args.step_in) {
+    let views = if names_batch(&view, &args.intervention) {
         batches::fetch_batch(ctx, &view.batch).await?
     } else {
         vec![view]
     };
     let views =
         batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
-    batches::show(ctx, &args.step_in.id, &views)?;
-    if action == Action::Abort
-        && views
-            .iter()
-            .all(|view| view.phase == Phase::Aborted && view.refused.is_empty())
-    {
+    batches::show(ctx, &args.intervention.id, &views)?;
+    let is_restored = views
+        .iter()
+        .all(|view| view.phase == Phase::Aborted && view.refused.is_empty());
+    if action == Action::Abort && is_restored {
         return Ok(());
     }
     verdict::ensure_all_succeeded(&ctx.client, &views)

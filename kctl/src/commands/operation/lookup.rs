@@ -77,8 +77,13 @@ fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Res
         .chain(batches)
         .filter(|(id, _)| prefix.len() >= MIN_PREFIX && id.starts_with(&prefix));
     pick_unique(argument, candidates.collect())?.ok_or_else(|| {
-        Fault::new(Code::OPERATION_NOT_FOUND, format!("there is no operation {argument:?}")).hint(format!(
-            "give a plugin's name, or at least {MIN_PREFIX} characters of an id from kctl operation list"
+        Fault::new(
+            Code::OPERATION_NOT_FOUND,
+            format!("there is no operation {argument:?}"),
+        )
+        .hint(format!(
+            "give a plugin's name, \
+             or at least {MIN_PREFIX} characters of an id from kctl operation list"
         ))
     })
 }

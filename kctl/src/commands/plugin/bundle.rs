@@ -62,7 +62,8 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
     let file = output.file.display().to_string();
     printer.print_value(&output, &file, || {
         format!(
-            "✔ bundled    {file}   for Kong {}, {:.1} KiB   {}\n  install it: kctl plugin install {file} --all-nodes\n",
+            "✔ bundled    {file}   for Kong {}, {:.1} KiB   {}\n  \
+             install it: kctl plugin install {file} --all-nodes\n",
             args.kong.unwrap_or_default(),
             output.size as f64 / 1024.0,
             output.sha256
@@ -98,7 +99,8 @@ fn parse_rock_name(argument: &Path) -> Result<Reference, Fault> {
         return Ok(Reference::Rock(rock));
     }
     let message = format!("{} is not the name of a rock", argument.display());
-    let hint = "for local sources, `kctl plugin pack PATH --rocks-server URL` writes one file with all dependencies";
+    let hint = "for local sources, `kctl plugin pack PATH --rocks-server URL` writes one file \
+        with all dependencies";
     Err(Fault::new(Code::NAME_INVALID, message).hint(hint))
 }
 

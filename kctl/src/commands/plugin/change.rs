@@ -33,7 +33,8 @@ pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String
     if all_nodes == names_nodes {
         return Err(CliError::usage(
             Code::TARGET_REQUIRED,
-            "a change needs one target: --all-nodes, --group GROUP or --node NODE; without a cluster, --local",
+            "a change needs one target: --all-nodes, --group GROUP or --node NODE; \
+             without a cluster, --local",
             format!("for example: {example}"),
         ));
     }
@@ -163,6 +164,7 @@ pub async fn finish(
             .printer
             .print_value(&view, name, || describe_stopped_removal(&view));
     }
+    // After a failure, people get only the explanation. Scripts get the operation as well.
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
         return verdict::ensure_succeeded(&ctx.client, &view);
     }

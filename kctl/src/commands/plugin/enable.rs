@@ -32,6 +32,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let plugin = get_plugin(ctx, &name, &group).await?;
     let resource_name = format!("plugin/{name}");
 
+    // A disabled plugin always has an operation: its paused removal.
     if plugin.operation.is_empty() && (all_nodes || !nodes.is_empty()) {
         return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
     }

@@ -79,7 +79,8 @@ impl Destination for Image {
             missing.join(", ")
         );
         Err(Fault::new(Code::MISSING_DEPENDENCY, message).hint(format!(
-            "name their files after the plugin, or add --rocks-server {PUBLIC_SERVER}; if the image has them: --provided {}",
+            "name their files after the plugin, or add --rocks-server {PUBLIC_SERVER}; if the \
+             image has them: --provided {}",
             missing.join(",")
         )))
     }
@@ -88,9 +89,9 @@ impl Destination for Image {
 /// Exports the plugins of the sources on the command line.
 pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     let target = Target::of(args)?;
-    let kong = LocalKong::find(args.judge.kong).await;
+    let kong = LocalKong::find(args.linter.kong).await;
     let image = Image(vec![
-        check::choose_kong(kong.as_ref(), args.judge.kong)
+        check::choose_kong(kong.as_ref(), args.linter.kong)
             .unwrap_or(KnownKong::of_line(KnownKong::NEWEST)),
     ]);
 
@@ -124,7 +125,7 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
 
     let has_provided = !args.source.rocks.provided.is_empty()
         || new_lock.as_ref().is_some_and(NewLock::has_provided);
-    check::check_releases(&releases, &args.judge, &image.0, has_provided)?;
+    check::check_releases(&releases, &args.linter, &image.0, has_provided)?;
     test_and_write(
         printer,
         args,
@@ -155,12 +156,13 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
     }
     warn_of_unmanaged_plugins(&nodes);
 
-    let kong = LocalKong::find(args.judge.kong).await;
-    let kongs = match check::choose_kong(kong.as_ref(), args.judge.kong) {
+    let kong = LocalKong::find(args.linter.kong).await;
+    let kongs = match check::choose_kong(kong.as_ref(), args.linter.kong) {
         Some(kong) => vec![kong],
         None => group_kongs(ctx, group).await?,
     };
-    check::check_releases(&releases, &args.judge, &kongs, false)?;
+    let has_provided = false;
+    check::check_releases(&releases, &args.linter, &kongs, has_provided)?;
     test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), None).await
 }
 
@@ -234,8 +236,8 @@ async fn test_and_write(
 
     for plugin in tree.go_plugins() {
         eprintln!(
-            "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its workers, so the first requests get 500, \
-             or pass without the plugin before Kong 3.8"
+            "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its \
+             workers, so the first requests get 500, or pass without the plugin before Kong 3.8"
         );
     }
 

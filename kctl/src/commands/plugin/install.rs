@@ -51,7 +51,7 @@ pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> O
     let options = InstallOptions::of(ctx, &args).await?;
     let destination = Destination {
         cluster: Some((ctx, group_name(&options.request.group))),
-        kong: args.judge.kong,
+        kong: args.linter.kong,
         may_ask: !args.flow.yes,
     };
     let plugins = resolve(sources, &destination, options::single_plugin_option(&args)).await?;

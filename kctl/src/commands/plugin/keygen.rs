@@ -54,7 +54,8 @@ pub fn run(printer: &Printer, args: &KeygenArgs) -> Outcome {
     };
     printer.print_value(&keys, &keys.public_key, || {
         format!(
-            "✔ secret key {}   keep it where you sign; nodes do not need it\n✔ public key {}   {}\n  \
+            "✔ secret key {}   keep it where you sign; nodes do not need it\n\
+             ✔ public key {}   {}\n  \
              accept only plugins that it signed: kctl group set --signed-by {}\n",
             keys.secret_key.display(),
             keys.public_key_file.display(),

@@ -36,8 +36,8 @@ pub async fn run(
     let linter = SourceLinter {
         source,
         options: source.load_options()?,
-        kong: args.judge.kong.unwrap_or_default(),
-        policy: &args.judge.policy,
+        kong: args.linter.kong.unwrap_or_default(),
+        policy: &args.linter.policy,
     };
     let plugins = linter.lint_all()?;
 
@@ -54,7 +54,7 @@ pub async fn run(
         .into_iter()
         .map(|LintedPlugin { report, package }| match package {
             Some(package) => {
-                report.with_clashes(&find_clashes(&package, &others), &args.judge.policy)
+                report.with_clashes(&find_clashes(&package, &others), &args.linter.policy)
             }
             None => report,
         })

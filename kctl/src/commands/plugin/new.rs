@@ -106,6 +106,10 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     printer.print_value(&output, &output.plugin, || {
         let files = prefix_lines("  ", &output.files);
         let root = output.directory.display();
-        format!("✔ {} in {root}\n{files}without a cluster: kctl plugin install {root} --local\ntry it: kctl plugin install {root} --all-nodes\n", output.plugin)
+        format!(
+            "✔ {} in {root}\n{files}without a cluster: kctl plugin install {root} --local\n\
+             try it: kctl plugin install {root} --all-nodes\n",
+            output.plugin
+        )
     })
 }

@@ -86,15 +86,20 @@ pub(super) async fn find_origin(
 ) -> Result<RockOrigin, Fault> {
     let name = &plugin.name;
     servers.forget_origins();
+    let is_installed = true;
     let origin = match &plugin.origin {
         Some(origin) => origin.clone(),
-        None => servers.find_rock_for_plugin(name, true).await?.ok_or_else(|| {
-            let message = format!(
-                "{name} was not installed by name, and no server of --rocks-server has a rock of its name"
-            );
-            Fault::new(Code::ROCK_NOT_FOUND, message)
-                .hint("name its server, or install its rock: kctl plugin install ROCK")
-        })?,
+        None => servers
+            .find_rock_for_plugin(name, is_installed)
+            .await?
+            .ok_or_else(|| {
+                let message = format!(
+                    "{name} was not installed by name, \
+                     and no server of --rocks-server has a rock of its name"
+                );
+                Fault::new(Code::ROCK_NOT_FOUND, message)
+                    .hint("name its server, or install its rock: kctl plugin install ROCK")
+            })?,
     };
     servers.pin_to_origin(&origin)?;
     Ok(origin)
@@ -115,8 +120,8 @@ pub(super) fn compare_with_installed(offered: &RockVersion, plugin: &PluginView)
     RockVersion::parse(installed).map_or(Ordering::Greater, |installed| offered.compare(&installed))
 }
 
-/// Chooses the version of the new release. Revisions 0 and 1 of a rock both drop the revision, so
-/// an upgrade between them keeps it.
+/// Chooses the version of the new release. The rocks `1.0-0` and `1.0-1` would both become the
+/// release `1.0`, so an upgrade between them uses the full `1.0-1`.
 pub(super) fn release_version<'a>(offered: &'a RockVersion, plugin: &PluginView) -> &'a str {
     let is_taken =
         offered.release() == plugin.version && compare_with_installed(offered, plugin).is_gt();

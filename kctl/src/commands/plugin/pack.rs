@@ -37,8 +37,8 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
     let loaded = source::pack_chosen_plugin(source)?;
     source::lint_for_kongs(
         &loaded,
-        &args.judge,
-        &[args.judge.kong.unwrap_or_default().into()],
+        &args.linter,
+        &[args.linter.kong.unwrap_or_default().into()],
     )?;
     let package = loaded.package;
 

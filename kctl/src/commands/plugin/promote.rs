@@ -48,22 +48,16 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         ensure_settled(&source, version)?;
         let package = release::download(&ctx.client, &source.digest, &source.version).await?;
         print_contents("found", &package);
+
         let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
         // Such modules were allowed when the release was installed in the source group.
         if !shadow_warnings.is_empty() {
             options.allow_shadow.insert(name.to_owned());
         }
-        warn(
-            check_source_group(ctx, &source)
-                .await?
-                .into_iter()
-                .chain(shadow_warnings),
-        );
+        warn(check_source_group(ctx, &source).await?);
+        warn(shadow_warnings);
 
-        // The target group inherits `--set-nginx` unless it has chosen itself: its release needs
-        // settings too, or it lets the agents set them.
-        let has_chosen = |p: &PluginView| p.name == name && (p.set_nginx || !p.nginx.is_empty());
-        if !source.nginx.is_empty() && !group_plugins(ctx, &group).await?.iter().any(has_chosen) {
+        if inherits_set_nginx(ctx, &source, &group).await? {
             options.set_nginx.insert(name.to_owned(), source.set_nginx);
         }
 
@@ -91,6 +85,23 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
             replace_hint(fault, rejected_source.unwrap_or(&sources[0]))
         })?;
     follow(ctx, accepted, &plugins, &options.flow).await
+}
+
+/// Whether the target group takes `--set-nginx` from the source group. It does not if it has made
+/// its own choice: its release needs nginx settings too, or it lets the agents write them.
+async fn inherits_set_nginx(
+    ctx: &CommandContext,
+    source: &PluginView,
+    target_group: &str,
+) -> Outcome<bool> {
+    if source.nginx.is_empty() {
+        return Ok(false);
+    }
+    let installed = group_plugins(ctx, target_group).await?;
+    let has_chosen = installed
+        .iter()
+        .any(|plugin| plugin.name == source.name && (plugin.set_nginx || !plugin.nginx.is_empty()));
+    Ok(!has_chosen)
 }
 
 async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOptions> {
@@ -131,7 +142,7 @@ async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<Inst
     };
     Ok(InstallOptions {
         request,
-        lint: args.judge.clone(),
+        lint: args.linter.clone(),
         ..defaults
     })
 }
@@ -155,12 +166,13 @@ async fn check_source_group(ctx: &CommandContext, source: &PluginView) -> Outcom
     let newest = operation::fetch_operations(ctx, request)
         .await?
         .into_iter()
-        .find(|o| o.group == *group && o.plugins.contains(name));
+        .find(|view| view.group == *group && view.plugins.contains(name));
     if let Some(failed) =
-        newest.filter(|o| o.phase != Phase::Succeeded && o.digest != source.digest)
+        newest.filter(|view| view.phase != Phase::Succeeded && view.digest != source.digest)
     {
         warnings.push(format!(
-            "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes {version}, which {group} still has",
+            "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes \
+             {version}, which {group} still has",
             failed.version, failed.phase, failed.id
         ));
     }
@@ -201,16 +213,22 @@ async fn find_shadowed_modules(
 }
 
 /// Replaces the leader's hints that are about sources, which a promotion does not have.
-fn replace_hint(fault: Fault, PluginView { name, version, .. }: &PluginView) -> Fault {
-    match fault.code {
-        Code::SIGNATURE_MISSING | Code::SIGNATURE_KEY_UNKNOWN | Code::SIGNATURE_INVALID => fault.hint(format!(
-            "kctl plugin pull {name}@{version} --file {name}.rock; kctl plugin sign {name}.rock --key FILE, with the options that pull names; \
+fn replace_hint(fault: Fault, source: &PluginView) -> Fault {
+    let PluginView { name, version, .. } = source;
+    let hint = match fault.code {
+        Code::SIGNATURE_MISSING | Code::SIGNATURE_KEY_UNKNOWN | Code::SIGNATURE_INVALID => format!(
+            "kctl plugin pull {name}@{version} --file {name}.rock; \
+             kctl plugin sign {name}.rock --key FILE, with the options that pull names; \
              then promote with --signature {name}.rock.minisig"
-        )),
-        Code::MODULE_SHADOWS => fault.hint(format!(
-            "kctl plugin pull {name}@{version} --file {name}.rock; install that file: without --allow-shadow, it leaves the module out"
-        )),
-        Code::PLUGIN_NOT_OURS => fault.hint("to install this release instead of the copy, add --replace"),
-        _ => fault,
-    }
+        ),
+        Code::MODULE_SHADOWS => format!(
+            "kctl plugin pull {name}@{version} --file {name}.rock; \
+             install that file: without --allow-shadow, it leaves the module out"
+        ),
+        Code::PLUGIN_NOT_OURS => {
+            "to install this release instead of the copy, add --replace".to_owned()
+        }
+        _ => return fault,
+    };
+    fault.hint(hint)
 }

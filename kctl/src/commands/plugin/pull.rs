@@ -76,7 +76,8 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
 /// Reads the rock back as an install would, and returns the options with which it is the same
 /// release.
 fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
-    // Only a Go plugin has a dump, in which it states its version.
+    // A Go plugin needs an option only if it was given another version than its own. Its
+    // executable states that in the dump, its description of itself.
     if let Some(dump) = Dump::of(package) {
         let default_versions = [dump.version(), &package.generated_version()];
         if default_versions.contains(&package.version.as_str()) {
@@ -95,6 +96,7 @@ fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> 
         allow_shadow,
         ..LoadOptions::default()
     };
+    // Only a failure shows that the release has native libraries.
     let repacked = load(file.path(), &load_options, &SandboxEvaluator).or_else(|_| {
         load_options.allow_native = true;
         load(file.path(), &load_options, &SandboxEvaluator)
@@ -143,6 +145,7 @@ fn write_signatures(
         files.push(file);
     }
 
+    // An install would pick up the signature that another release has left under this name.
     if files.is_empty()
         && first_path.exists()
         && sign::read_signature(&first_path, package).is_err()

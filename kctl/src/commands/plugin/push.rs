@@ -72,7 +72,8 @@ fn ensure_no_version_changes(directory: &Path, rocks: &[(RockFile, Vec<u8>)]) ->
                 "{file} exists already in {} with other content",
                 directory.display()
             );
-            let hint = "a published version never changes, because locks name its digest: raise the version";
+            let hint = "a published version never changes, because locks name its digest: \
+                raise the version";
             return Err(Fault::new(Code::VERSION_CONFLICT, message).hint(hint));
         }
     }

@@ -40,6 +40,7 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         confirmation::ensure_terminal("removing")?;
     }
 
+    // An older leader would ignore the option.
     if args.configs_gone {
         ctx.client
             .require_level(Level::FOUR, "--configs-gone")
@@ -120,26 +121,25 @@ fn describe_removal(
     view: Option<&OperationView>,
     note: &str,
 ) -> String {
-    let result = match view {
-        Some(view) if view.partial => {
-            format!(
-                "▲ removed {name}, but not from every node{}.\n",
-                describe_duration(view).replace(',', ", in")
-            )
-        }
-        Some(view) => format!(
+    let Some(view) = view else {
+        return summary::indent_note(note);
+    };
+    // It has the form `, 1.5s`.
+    let duration = describe_duration(view);
+    let result = if view.partial {
+        format!(
+            "▲ removed {name}, but not from every node{}.\n",
+            duration.replace(',', ", in")
+        )
+    } else {
+        format!(
             "✔ removed {name}{}.{}   undo: {}\n",
-            describe_duration(view).replace(',', " in"),
+            duration.replace(',', " in"),
             summary::describe_traffic_check(view),
             target.add_to(SuggestedCommand::new("plugin undo").arg(name))
-        ),
-        None => String::new(),
+        )
     };
-    result
-        + &view
-            .map(summary::describe_skipped_checks)
-            .unwrap_or_default()
-        + &summary::indent_note(note)
+    result + &summary::describe_skipped_checks(view) + &summary::indent_note(note)
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.

@@ -38,6 +38,8 @@ pub fn signing_error(what: impl Display, why: impl Display) -> Fault {
 pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
     let package = source::pack_chosen_plugin(source)?.package;
     let key = read_secret_key(&args.key)?;
+
+    // The statement is also the signature's trusted comment.
     let statement = signature::statement(&package.plugin, &package.digest());
     let signature_box = minisign::sign(
         None,
@@ -47,11 +49,13 @@ pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
         None,
     );
     let signature_box = signature_box.map_err(|e| signing_error("cannot sign", e))?;
+
     let file = args
         .file
         .clone()
         .unwrap_or_else(|| default_signature_path(source, &package));
     fs::write(&file, signature_box.into_string()).map_err(|e| signing_error(file.display(), e))?;
+
     let output = SignOutput {
         plugin: package.plugin.to_string(),
         version: package.version.clone(),
@@ -137,6 +141,7 @@ pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
 }
 
 /// The signature to upload with the package: from `given`, or from the file beside the source.
+/// Empty if there is neither.
 ///
 /// # Errors
 /// `SIGNATURE_INVALID` if it was made for other files.

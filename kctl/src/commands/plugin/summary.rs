@@ -91,7 +91,8 @@ pub fn describe_stopped_removal(view: &OperationView) -> String {
         .map(|p| p.stop_after.as_str())
         .unwrap_or_default();
     format!(
-        "⏸ {step} is done and {} stays as it is (operation {1}).   continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
+        "⏸ {step} is done and {} stays as it is (operation {1}).   \
+         continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
         view.plugins.join(" "),
         view.id
     ) + &describe_skipped_checks(view)
@@ -106,7 +107,8 @@ pub fn describe_skipped_checks(view: &OperationView) -> String {
         .is_some_and(|policy| policy.configs_gone)
     {
         lines += &indent_note(
-            "kctl did not check the control plane for configurations of the plugin: it relied on --configs-gone.",
+            "kctl did not check the control plane for configurations of the plugin: \
+             it relied on --configs-gone.",
         );
     }
     if !view.absent.is_empty() {

@@ -40,8 +40,9 @@ pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let accepted = ctx.client.unary(PluginApi::undo, request).await?;
 
     // If a running operation harms clients, the leader aborts it instead of starting an undo, and
-    // answers with that operation.
-    if let Some(aborted) = accepted.operation.as_ref().filter(|view| view.undo_to == 0)
+    // answers with that operation. Only a real undo has a revision in `undo_to`.
+    if let Some(aborted) = &accepted.operation
+        && aborted.undo_to == 0
         && !args.flow.detach
     {
         eprintln!(

@@ -83,6 +83,8 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
             .printer
             .print_value(&None::<()>, &names.join("\n"), || up_to_date_lines.concat());
     }
+
+    // Without a target, upgrade the nodes that have the plugins.
     if !args.target.all_nodes && args.target.nodes.is_empty() {
         args.target.nodes = common_nodes(&plugins)?;
         args.target.all_nodes = args.target.nodes.is_empty();
@@ -184,9 +186,11 @@ async fn inherit_options(
         Some(origin) if origin.version == version.as_str() && !version.is_development() => {
             Some(plugin.version.clone())
         }
+        // The short version, without the rock's revision, is that of the installed release.
         _ if release_version(version, plugin) != version.release() => Some(version.to_string()),
         _ => None,
     };
+    // An instance (`--as`) is packed from its original plugin, and renamed again.
     Ok(PluginChoice {
         instance: changes.original.is_some().then(|| plugin.name.clone()),
         name: changes.original.or(Some(plugin.name.clone())),

@@ -48,9 +48,9 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
         }));
     }
 
-    let mut running: Vec<_> = view.operations.iter().collect();
-    running.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
-    for running in running {
+    let mut operations: Vec<_> = view.operations.iter().collect();
+    operations.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
+    for running in operations {
         out.push_str(&format!("\n{}", operation::describe(printer, running)));
     }
     out
@@ -348,6 +348,8 @@ mod tests {
 
     #[test]
     fn thousands_of_problems_fit_a_page_and_hide_no_rare_one() {
+        // Every node has a problem with its own message, and holds up an operation. Only
+        // kong-9999 has another code.
         let mut view = fleet(10_000);
         let mut step = StepView::default();
         let mut waiting_on = Vec::new();

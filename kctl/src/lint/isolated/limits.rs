@@ -1,5 +1,5 @@
-//! Sets the kernel's limits for the child: little processor time and memory, and no I/O except on
-//! its open pipes.
+//! Sets the kernel's limits for the linter's child process, which runs untrusted Lua: little
+//! processor time and memory, and no I/O except on its open pipes.
 
 use std::io;
 

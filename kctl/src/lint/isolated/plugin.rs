@@ -7,7 +7,7 @@
 //! The Lua scripts get one table, `host`, through which they read the job and send their results.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use kctl_shared::codes::Code;
@@ -53,6 +53,8 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
         .map(str::to_owned)
         .collect();
 
+    // First load the plugin. Its findings pass through this sink, which corrects their rule and
+    // remembers the missing modules, so that the scan does not report them again.
     let missing_modules = Rc::new(RefCell::new(BTreeSet::new()));
     let loading_sink: LineSink = Rc::new({
         let missing_modules = Rc::clone(&missing_modules);
@@ -77,6 +79,7 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
         Err(error) => return sink(crash_message(&error)),
     };
 
+    // Then scan the source text, which also covers the code that loading did not run.
     let kong_includes = |module: &str| vm.kong_includes.call::<bool>(module).unwrap_or(false);
     let has_run = |file: &str| vm.executed_files.contains_key(file).unwrap_or(false);
     for finding in sources.collect_findings(&kong_includes, &has_run) {
@@ -117,6 +120,7 @@ fn run(
         StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::BIT | StdLib::PACKAGE | StdLib::OS;
     let (lua, budget) = vm::new(libraries)?;
 
+    // Give Lua its interface to Rust.
     let host = lua.create_table()?;
     add_facts(&lua, &host, job)?;
     add_file_access(&lua, &host, job, files)?;
@@ -125,6 +129,7 @@ fn run(
     let always_requires = move |_: &Lua, pair: (String, String)| Ok(unconditional.contains(&pair));
     host.set("always_requires", lua.create_function(always_requires)?)?;
 
+    // boot.lua builds Kong's environment, and meta.lua the checks of schemas.
     let chunk = |source: &str, name: &str| {
         lua.load(source)
             .set_name(format!("={name}"))
@@ -145,6 +150,7 @@ fn run(
     };
     host.set("loading", create_sender(&lua, sink, loading)?)?;
 
+    // The script catches the plugin's errors, so one that arrives here is no verdict on it.
     let outcome = chunk(script, "judge")?.call::<()>((
         &host,
         &environment,
@@ -166,6 +172,7 @@ fn run(
         ));
     }
 
+    // The scan still calls `kong_includes`, which must not run out of instructions.
     budget.renew(u64::MAX);
     Ok(LoadedVm {
         kong_includes: environment.get("listed")?,
@@ -211,10 +218,11 @@ fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     )
 }
 
-/// Whether the linter knows the rules of this Kong. Later versions have more, and so has Enterprise
-/// with its four numbers.
+/// Whether the linter knows the rules of this Kong. Later versions and Enterprise have more.
 fn is_known(job: &PluginJob) -> bool {
-    job.known.version.split('.').count() <= 3 && job.kong.number() <= KongTarget::default().number()
+    // Enterprise has four numbers, as in 3.4.3.5.
+    let is_open_source = job.known.version.split('.').count() <= 3;
+    is_open_source && job.kong.number() <= KongTarget::default().number()
 }
 
 /// Lets Lua read and compile the plugin's files and the linter's own.
@@ -224,17 +232,12 @@ fn add_file_access(
     job: &PluginJob,
     files: &[Vec<u8>],
 ) -> mlua::Result<()> {
-    let files_by_key: std::collections::HashMap<String, (mlua::LuaString, String)> = job
-        .files
-        .iter()
-        .zip(files)
-        .map(|(header, bytes)| {
-            Ok((
-                header.key.clone(),
-                (lua.create_string(bytes)?, chunk_name(header)),
-            ))
-        })
-        .collect::<mlua::Result<_>>()?;
+    // `host.file(path)` returns the source and its name for messages, or nil.
+    let mut files_by_key: HashMap<String, (mlua::LuaString, String)> = HashMap::new();
+    for (header, bytes) in job.files.iter().zip(files) {
+        let source = lua.create_string(bytes)?;
+        files_by_key.insert(header.key.clone(), (source, chunk_name(header)));
+    }
     host.set(
         "file",
         lua.create_function(move |_, key: String| Ok(files_by_key.get(&key).cloned().unzip()))?,
@@ -323,11 +326,11 @@ fn add_reporting(
 fn create_sender<A: FromLuaMulti>(
     lua: &Lua,
     sink: &LineSink,
-    line: impl Fn(A) -> ChildMessage + 'static,
+    to_message: impl Fn(A) -> ChildMessage + 'static,
 ) -> mlua::Result<Function> {
     let sink = Rc::clone(sink);
     lua.create_function(move |_, arguments| {
-        sink(line(arguments));
+        sink(to_message(arguments));
         Ok(())
     })
 }

@@ -31,6 +31,8 @@ impl Budget {
     }
 }
 
+/// Creates the VM. Its budget is unlimited until the first [`Budget::renew`].
+///
 /// # Errors
 /// Those of Lua.
 pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
@@ -40,7 +42,9 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
     // modules. So open it now, before any foreign code is compiled, and remove it from the table.
     let _opened = lua.load("return 1LL").into_function()?;
     let loaded: Option<mlua::Table> = lua.named_registry_value("_LOADED")?;
-    loaded.map_or(Ok(()), |loaded| loaded.raw_set("ffi", mlua::Value::Nil))?;
+    if let Some(loaded) = loaded {
+        loaded.raw_set("ffi", mlua::Value::Nil)?;
+    }
 
     match lua.set_memory_limit(MAX_MEMORY_BYTES) {
         // On arm64, our allocator's addresses can exceed LuaJIT's 47 bits, so LuaJIT uses its own.

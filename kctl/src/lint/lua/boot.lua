@@ -1,8 +1,16 @@
 -- Builds the environment in which the linter loads a plugin: `require`, `pcall`, `ngx` and `kong`.
 --
--- The plugin's own modules are real, Kong's are imitated as far as loading needs them, and anything else is a stand-in
--- that accepts every use. doubt.lua records when the plugin relies on either. This file gets `host` from
--- isolated/plugin.rs, and returns the table in which judge.lua and inspect.lua see what loading did.
+-- `require` gives a plugin one of three things:
+--   * its own modules, which are real;
+--   * an imitation: a small working copy of a module of Kong, as far as loading needs it;
+--   * a stand-in: a table that accepts every use, for anything else.
+-- Many imitations come from the simulated Kong of `kctl dev`, whose modules are named `kong.standin.*`.
+--
+-- Using an imitation or a stand-in raises the "doubt" (doubt.lua). A failure after that may be the linter's own, so it
+-- is only a warning. `doubt.guess` records that the plugin got a made-up value.
+--
+-- `host` has the functions of the Rust side (isolated/plugin.rs); `host.prelude` compiles a built-in Lua file. This
+-- file returns `M`, in which judge.lua and inspect.lua see what loading did.
 local host = ...
 
 -- Taken before plugin code can change them.
@@ -16,9 +24,9 @@ local new_standin, imitate = doubt.standin, doubt.imitate
 local M = {
   doubt = doubt,
   util = require("jit.util"),
-  -- Required modules that do not exist: name -> whether Kong would certainly require it in vain.
+  -- Required modules that were not found: name -> whether a real Kong would certainly fail on it too.
   missing = {},
-  -- Foreign modules: { name, optional }.
+  -- Required modules that are neither in the release nor in Kong: a list of { name, optional }.
   foreign = {},
   -- Files of the plugin that do not compile: file -> { words = Lua's error, certain = Kong would require it too }.
   broken = {},
@@ -49,16 +57,16 @@ _G.xpcall = function(f, handler, ...)
   return leave_protected_call(raw_xpcall(f, handler, ...))
 end
 
--- Modules -------------------------------------------------------------------------------------------------------------
+-- Imitated modules ----------------------------------------------------------------------------------------------------
 
--- The stand-in Kong's code looks up its caller in order to log, which is no guess of the plugin.
+-- Compiles a file of the simulated Kong. Its logging calls `debug.getinfo`, which must not raise the plugin's doubt.
 local prelude_env = setmetatable({ debug = { getinfo = function() end } }, { __index = _G })
 local function prelude(source)
   return setfenv(host.prelude(source), prelude_env)
 end
 
 local null = host.null
--- The stand-in Kong's Lua expects these functions from its Rust side.
+-- The simulated Kong expects these functions from its Rust side. Any other name returns nothing, and raises the doubt.
 local standin_host = setmetatable({
   null = null,
   array_mt = {},
@@ -135,6 +143,7 @@ local preload = {
     return standin_host
   end,
 }
+-- Modules that the simulated Kong supplies unchanged: module name -> its built-in file.
 for module, source in pairs({
   ["kong.standin.request"] = "request",
   ["kong.standin.version"] = "version",
@@ -200,6 +209,7 @@ preload["kong.constants"] = function()
   })
   return constants
 end
+-- `Schema.define` makes a typedef: a table that can be called to get a copy with other attributes.
 preload["kong.db.schema"] = function()
   local schema, callable = new_standin("kong.db.schema"), {}
   function callable.__call(base, overrides)
@@ -237,6 +247,7 @@ end
 preload["jit"] = function()
   return _G.jit
 end
+-- Penlight's classes: inheritance, and `_init` as the constructor.
 preload["pl.class"] = function()
   local function class(base)
     doubt.guess("pl.class")
@@ -266,6 +277,8 @@ preload["pl"] = function()
   doubt.guess("the globals of pl")
 end
 
+-- require -------------------------------------------------------------------------------------------------------------
+
 -- Forget the real libraries that could reach the machine.
 for name in pairs(loaded) do
   if
@@ -282,7 +295,7 @@ end
 loaded.io, loaded.os, loaded.debug, loaded.package = _G.io, _G.os, _G.debug, package
 imitate(loaded, "package.loaded")
 
--- The file of a module, among those of the release: its key and its source.
+-- Finds a module among the release's files. Returns its path, its source, and its name for Lua's messages.
 local function own_file(name)
   local path = gsub(name, "%.", "/")
   for _, file in ipairs({ path .. ".lua", path .. "/init.lua" }) do
@@ -294,6 +307,7 @@ local function own_file(name)
 end
 M.own_file = own_file
 
+-- Whether Kong ships this module. The scan of the sources asks this after loading.
 M.listed = function(name)
   return preload[name] ~= nil or host.provides(name)
 end
@@ -320,7 +334,7 @@ do
   KONG_NAMESPACES[name] = true
 end
 
--- Whether no node can have this module, which neither the release nor the table of Kong's modules has.
+-- For a module that was not found: whether it is missing on real nodes too. They may have rocks that kctl cannot see.
 local function is_certainly_missing(name)
   -- A plugin that changes the search path or LuaJIT's four loaders may find modules anywhere.
   if package.path ~= initial_path or #package.loaders ~= 4 then
@@ -350,6 +364,7 @@ local function resolve(dotted)
     if host.provides(dotted) then
       return preload[dotted] or new_kong_standin
     end
+    -- A module of another custom plugin is foreign. Any other unknown `kong.*` is missing.
     local other = match(dotted, "^kong%.plugins%.([^.]+)%.")
     if not other or host.bundled(other) then
       return nil
@@ -359,12 +374,14 @@ local function resolve(dotted)
   elseif host.provides(dotted) then
     return new_standin
   end
+  -- A foreign module gets a stand-in. Inside `pcall` it is missing instead, because the plugin can do without it.
   M.foreign[#M.foreign + 1] = { name = dotted, optional = M.pcall_depth > 0 }
   doubt.raise(doubt.TOUCHED, dotted)
   return M.pcall_depth == 0 and new_standin or nil
 end
 
 -- Runs a module's loader with a doubt of its own, and adds that to the doubt of the caller.
+-- `state` is the value of `running` while the loader runs.
 local function run_loader(name, loader, state)
   local outer, level, cause = running, doubt.level, doubt.cause
   running, doubt.level, loaded[name] = state, doubt.NONE, LOADING
@@ -390,6 +407,7 @@ end
 _G.require = function(name)
   name = tostring(name)
   local cached = rawget(loaded, name)
+  -- The environment's own requires bypass the checks for the version of Kong below.
   if cached == nil and preload[name] and not own_file(name) and (is_booting or sub(name, 1, 13) == "kong.standin.") then
     cached = preload[name](name)
     loaded[name] = cached
@@ -487,6 +505,7 @@ do
   })
 end
 local request = require("kong.standin.request")
+-- Sockets need a request. `request.get` throws outside of one.
 _G.ngx.socket = setmetatable({}, {
   __index = function()
     return function()
@@ -506,6 +525,7 @@ for name in ("new clear clone nkeys isarray isempty"):gmatch("%S+") do
   table[name] = new_standin("table." .. name)
 end
 math.randomseed = function() end
+-- The global `kong` exists since Kong 0.14, whose number is 14.
 if host.kong.number >= 14 then
   local number = host.kong.major * 1000000 + host.kong.minor * 1000
   local configuration = doubt.assumed({
@@ -537,6 +557,7 @@ if host.kong.number >= 14 then
   }, "kong.configuration", doubt.GUESSED)
   local kong = require("kong.standin.pdk").new(configuration)
   local version = { version = host.kong.major .. "." .. host.kong.minor .. ".0", version_num = number }
+  -- The patch version is made up, so reading the version goes through `__index` and raises the doubt.
   kong.version, kong.version_num = nil, nil
   setmetatable(kong, { __index = doubt.assumed(version, "kong", doubt.TOUCHED) })
   if not host.provides("kong.pdk.telemetry") then
@@ -565,6 +586,7 @@ function M.as_worker()
 end
 
 is_booting = false
+-- Setting up has loaded these. Forget them, so that a plugin which requires them passes the usual checks.
 loaded["kong.pdk.tracing"], loaded["resty.timerng"] = nil, nil
 
 -- The globals that exist before the plugin is loaded; it creates any others itself.

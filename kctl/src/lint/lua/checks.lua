@@ -1,5 +1,8 @@
 -- Finds the fields that a schema's entity checks name, but that their record lacks. Kong loads such a schema; the check
 -- then throws, or never sees a value.
+--
+-- An entity check is a rule across fields, such as `at_least_one_of = { "a", "b" }`.
+-- A stand-in is a table that replaces a library which the linter lacks, and accepts every use (doubt.lua).
 local doubt = ...
 
 -- Limit for nested definitions; it also ends cycles.
@@ -47,6 +50,7 @@ local function list_field_names(argument)
   return names
 end
 
+-- Adds the problems of a record and of all records inside it. `path` is nil for the schema itself.
 local function visit(problems, field, path, inherited, depth)
   if not is_real_table(field) or depth > MAX_DEPTH then
     return

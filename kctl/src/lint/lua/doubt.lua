@@ -173,6 +173,7 @@ local EXACT = {
   "^cjson.*%.new$",
   "^cjson.*%.%a+code_",
 }
+-- Members that Kong may lack too while it loads plugins, so reading them as nil is no guess.
 local ABSENT = {
   ["kong.cache"] = true,
   ["kong.core_cache"] = true,
@@ -205,6 +206,7 @@ function M.imitate(library, name, depth)
   end
   imitations[library] = true
 
+  -- Wrap each function, so that a call records a guess.
   for key, value in next, library do
     local path = name .. "." .. tostring(key)
     if type(value) == "function" and not is_exact(path) or type(value) == "table" and depth and depth > 0 then
@@ -212,6 +214,7 @@ function M.imitate(library, name, depth)
     end
   end
 
+  -- Extend a copy of the metatable, so that reading a missing member records one too.
   local mt = {}
   for event, handler in next, getmetatable(library) or {} do
     mt[event] = handler

@@ -1,4 +1,6 @@
 -- Loads a plugin's handler and schema, and gives host.inspected the JSON of an `Inspection` (inspect.rs).
+-- `kctl plugin diff`, `--as` and `--priority` use it. `env` comes from boot.lua, and `meta` from meta.lua.
+-- A value is "simulated" if it comes from a library that the linter lacks, so its contents are unknown.
 local host, env, meta = ...
 local prefix = "kong.plugins." .. host.plugin .. "."
 
@@ -102,6 +104,7 @@ end
 
 local function describe_handler(handler)
   -- Another instance has its own copy of the plugin's modules, but shares all others.
+  -- So unload the plugin's modules and load the handler again: if that gives the same table, it is shared.
   local others = env.loaded()
   for name in pairs(others) do
     if tostring(name):gsub("/", "."):sub(1, #prefix) == prefix then
@@ -167,6 +170,7 @@ function add_fields(parent_path, list, depth)
 end
 
 local function describe_schema(schema)
+  -- A schema without a name has the old format, which lists only the fields of `config`.
   add_fields(schema.name == nil and "config." or "", schema.fields, 0)
   table.sort(simulated)
   local name = schema.name ~= nil and tostring(schema.name) or nil

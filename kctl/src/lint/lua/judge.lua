@@ -6,6 +6,8 @@
 --
 -- An error needs certainty. If the plugin fails after it has used something that the linter only imitates (doubt.lua),
 -- the finding is the warning LOAD_UNCERTAIN.
+-- A stand-in is a table that replaces a library which the linter lacks, and accepts every use (doubt.lua).
+-- Its contents are unknown, so the checks skip it.
 local host, env, meta, parse_version = ...
 local kong_version, null = host.kong.number, host.null
 local raw_xpcall, doubt = env.raw_xpcall, env.doubt
@@ -42,6 +44,7 @@ end
 -- The files whose syntax errors are reported.
 local reported = {}
 
+-- Tells an endless loop from a long computation, which also runs out of instructions.
 local function has_endless_loop(file)
   local text = host.file(file or "") or ""
   return text:find("while[%s(]+true[%s)]+do") or text:find("until[%s(]+false")
@@ -50,6 +53,7 @@ end
 -- Reports an error that a module has thrown.
 local function report_load_error(module, message)
   message = tostring(message):gsub("^error loading module '[^\n]*\n%s*", "")
+  -- Any doubt makes a thrown error uncertain, unless Kong would certainly get there too.
   local function report_thrown(rule, sentence, is_certain)
     report_error(rule, module, sentence, message, is_certain and math.huge or doubt.TOUCHED)
   end
@@ -152,6 +156,7 @@ end
 
 -- Handler -------------------------------------------------------------------------------------------------------------
 
+-- Whether the handler has code for a phase. Before Kong 3, the methods that it inherits from BasePlugin do not count.
 local function implements(handler, phase)
   local method = handler[phase]
   if type(method) ~= "function" then
@@ -190,6 +195,7 @@ local function check_handler()
     )
   end
 
+  -- Reading a field may run a metamethod of the plugin, which may throw.
   local ok, priority, version = raw_xpcall(function()
     return handler.PRIORITY, handler.VERSION
   end, tostring)
@@ -197,6 +203,7 @@ local function check_handler()
     return report_load_error("handler", priority)
   end
   local is_standin = doubt.is_standin(handler)
+  -- Kong 3 requires PRIORITY and VERSION. For an older Kong, their absence is only a note.
   if kong_version >= 300 then
     local is_integer = type(priority) == "number"
       and priority == priority
@@ -330,6 +337,7 @@ local function check_schema()
   end
 
   host.loading("schema")
+  -- A schema without a name has the old format. Kong converts it from 0.15 to 2.8.
   if kong_version < 300 and schema.name == nil then
     local errors = kong_version >= 15 and meta.legacy(schema) or {}
     if #errors > 0 then
@@ -379,6 +387,7 @@ do
   known_entities[name] = true
 end
 
+-- daos.lua defines the plugin's own entities, which are tables in Kong's database.
 local function check_daos()
   local daos, failed = load("daos")
   if failed or daos == nil then
@@ -402,6 +411,7 @@ local function check_daos()
     return
   end
 
+  -- Before Kong 3, it may return a map instead of a list. Its key `tables` is usually no entity.
   local list, is_map = {}, daos[1] == nil and next(daos) ~= nil
   for key, schema in pairs(daos) do
     local skip = is_map and (key == "tables" and not (type(schema) == "table" and schema.fields))
@@ -413,6 +423,7 @@ local function check_daos()
     report("DAOS_OLD_FORM", "daos", "daos.lua returns a table with names as keys, which Kong 3.0 no longer accepts")
   end
 
+  -- Register all names first, because an entity may refer to a later one.
   for _, schema in ipairs(list) do
     if type(schema) == "table" and type(schema.name) == "string" then
       known_entities[schema.name] = true
@@ -433,6 +444,7 @@ local function check_daos()
   end
 end
 
+-- A migration has a table for each database, with SQL in `up` and functions in `teardown` and `up_f`.
 local function migration_errors(migration)
   local errors = {}
   local databases = { postgres = true }
@@ -474,6 +486,7 @@ local function migration_errors(migration)
   return errors
 end
 
+-- The module `migrations` lists the names of the steps; each step is a module below it.
 local function check_migrations()
   if kong_version < 15 then
     return
@@ -553,6 +566,7 @@ local function find_global_writes(proto, write_opcode, on_write)
     if not instruction then
       break
     end
+    -- funcbc returns a signed number; adding 2^32 makes it unsigned.
     if instruction < 0 then
       instruction = instruction + 4294967296
     end
@@ -604,6 +618,7 @@ local function check_all_files()
         host.found("SYNTAX_ERROR_UNUSED", file, line or 0, err)
       end
     elseif write_opcode and not text:find("module%s*%(") then
+      -- A file that calls `module(...)` was skipped above: its assignments go into that module.
       local listed, list, first = {}, {}, nil
       find_global_writes(compiled, write_opcode, function(name, line)
         if not listed[name] and not env.globals[name] then

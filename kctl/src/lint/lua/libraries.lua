@@ -1,5 +1,8 @@
 -- Replaces the parts of LuaJIT's libraries that reach the machine. The files of the release can be read; anything else
 -- that the code wants from its node is recorded.
+--
+-- boot.lua runs this file before the linter loads a plugin, and passes its state as `M`. `imitate` marks functions
+-- whose results are made up, and `standin` makes a table that accepts every use (doubt.lua).
 local host, doubt, M = ...
 local pcall, type, standin, imitate = pcall, type, doubt.standin, doubt.imitate
 
@@ -19,6 +22,7 @@ end
 
 -- The contents of the release's file at a path, and its name in Lua's messages.
 local function read_release_file(path)
+  -- Resolve `/./`, `//` and `/../`.
   path = tostring(path):gsub("/%.%f[/]", ""):gsub("//+", "/")
   for _ in path:gmatch("/%.%./") do
     path = path:gsub("/[^/]+/%.%./", "/", 1)
@@ -31,6 +35,7 @@ end
 -- A file handle that reads from `text`.
 local function new_file_handle(text)
   local position, file = 1, {}
+  -- The formats are Lua's: "a" for the rest, "l" for a line, "n" for a number, or a count of bytes.
   function file.read(_, format)
     format = tostring(format or "l"):gsub("^%*", "")
     if position > #text then
@@ -56,6 +61,7 @@ local function new_file_handle(text)
   return imitate(file, "a file")
 end
 
+-- What `io.open` returns for a missing file; 2 is ENOENT.
 local function missing(path)
   return nil, tostring(path) .. ": " .. NO_FILE, 2
 end
@@ -134,6 +140,7 @@ imitate(package, "package")
 -- Code ----------------------------------------------------------------------------------------------------------------
 
 local load_text = loadstring
+-- Like Lua's `load`, but rejects bytecode, which begins with the byte 27.
 local function load(chunk, name, _, env)
   if type(chunk) == "function" then
     local parts = {}
@@ -184,6 +191,7 @@ local function getinfo(which)
   if type(which) == "function" then
     chunk = M.util.funcinfo(which).source
   else
+    -- The real `debug` library is not loaded. `error` prefixes "FILE:LINE: " of a level; 2 skips pcall and getinfo.
     chunk, line = select(2, pcall(error, "", (tonumber(which) or 1) + 2)):match("^(.*):(%d+): $")
     if not chunk then
       return nil

@@ -1,9 +1,14 @@
 -- Checks whether Kong accepts a schema: its rules for definitions of configurations and entities, by version.
 -- Versions of Kong are numbers: 309 is 3.9, and 15 is 0.15.
+--
+-- This is the linter's copy of Kong's metaschema. judge.lua calls `M.plugin`, `M.entity` and `M.legacy`; each returns a
+-- list of errors.
+-- A stand-in is a table that replaces a library which the linter lacks, and accepts every use (doubt.lua).
 local host, doubt, validators = ...
 local null, kong_version = host.null, host.kong.number
 local M = {}
 
+-- Whether the Kong to check for is in this range. In a table, `since(305) or nil` leaves the key out before 3.5.
 local function since(version, until_version)
   return kong_version >= version and kong_version <= (until_version or 9999)
 end
@@ -161,6 +166,7 @@ local function has_scalar_type(kind, value)
   return type(value) == kind
 end
 
+-- Checks one attribute of `field`. `kind` is its entry in ATTRIBUTES.
 local function check_attribute(errors, path, name, kind, value, field, depth)
   local inner_path = path .. "." .. name
   if kind == "any" or is_standin(value) then
@@ -241,6 +247,7 @@ local function check_attribute(errors, path, name, kind, value, field, depth)
   end
 end
 
+-- Checks the definition of one field, such as `{ type = "string", required = true }`.
 function check_field(errors, path, field, depth)
   if depth > MAX_DEPTH or is_standin(field) then
     return
@@ -292,6 +299,7 @@ function check_field(errors, path, field, depth)
   end
 end
 
+-- Checks a list of fields: `{ { a = DEFINITION }, { b = DEFINITION } }`.
 function check_fields(errors, path, fields, depth)
   if is_standin(fields) then
     return
@@ -325,6 +333,7 @@ function check_fields(errors, path, fields, depth)
   end
 end
 
+-- Entity checks are rules across fields: `{ { at_least_one_of = { "a", "b" } } }`.
 function check_entity_checks(errors, path, checks)
   if is_standin(checks) then
     return
@@ -353,6 +362,7 @@ end
 
 -- The error of a value for a field, or nil. Only defaults are checked here.
 function M.value_error(field, value, depth)
+  -- If the value or any part of the definition is a stand-in, the linter cannot tell.
   if is_standin(value) or is_standin(field) then
     return nil
   end
@@ -424,6 +434,7 @@ function M.value_error(field, value, depth)
       end
     end
   end
+  -- This runs the plugin's own validators. One that throws is not reported.
   local ok, complaint = host.guarded(validators.value, field, value)
   if ok then
     return complaint
@@ -458,6 +469,7 @@ local ENTITY_KEYS = {
   legacy = since(15, 208) or nil,
 }
 
+-- Checks what all schemas have. `entity` is true for a schema of daos.lua.
 local function check_top_level(errors, schema, entity)
   local names = {}
   for name in pairs(schema) do

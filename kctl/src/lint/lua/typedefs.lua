@@ -1,5 +1,6 @@
 -- Imitates kong.db.schema.typedefs, Kong's shared field types, for the requested version. Most come from the stand-in
 -- Kong; this file adds those that only some versions have.
+-- `shared` has the former. `doubt.guess` records that the linter may be wrong, which turns an error into a warning.
 local host, doubt, shared = ...
 local null = host.null
 
@@ -131,6 +132,7 @@ local function treat_rejections_as_guesses(definition, name)
   end
 end
 
+-- Builds each typedef at its first use. An unknown name throws, as in Kong.
 return setmetatable({}, {
   __index = function(self, name)
     local entry, typedef = versioned[name], nil

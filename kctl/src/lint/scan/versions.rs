@@ -1,6 +1,9 @@
-//! The part of the scan that depends on the version of Kong. A module is *gone* if the plugin
-//! requires it from Kong, but this version lacks it. It is *taken* if the plugin brings it, but
-//! this version has one of the same name.
+//! The part of the linter's source scan that depends on the version of Kong. A module is *gone* if
+//! the plugin requires it from Kong, but this version lacks it. It is *taken* if the plugin brings
+//! it, but this version has one of the same name.
+//!
+//! A `require` is *optional* inside a `pcall`, *conditional* inside a branch, and *deferred* inside
+//! a function. `has_run` tells whether a file ran when the linter loaded the plugin.
 
 use std::collections::BTreeSet;
 
@@ -25,27 +28,14 @@ impl Sources<'_> {
     }
 
     /// Finds requires of modules that this Kong lacks. Skips fallbacks for other versions of Kong.
+    /// `reachable` has the files that the plugin requires by a constant name, on any path.
     pub(super) fn find_gone_modules(
         &self,
         reachable: &BTreeSet<&str>,
         has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        // If the file ran, loading has shown whether this version takes the branch with the
-        // require.
-        let was_decided_by_loading = |file: &str, require: &Require| {
-            has_run(file) && require.conditional && !require.deferred
-        };
-        let was_loaded = |require: &Require| {
-            require
-                .module
-                .iter()
-                .filter_map(|m| self.find_file(m))
-                .any(has_run)
-        };
-        let needed = self.reachable_by(|file, require| {
-            was_loaded(require) || !(require.optional || was_decided_by_loading(file, require))
-        });
-        // A computed name may stand for any of the other files.
+        let needed = self.find_needed_files(has_run);
+        // A computed name may stand for any file that no constant name reaches.
         let mut requires = needed
             .iter()
             .filter_map(|file| self.scans.get(file))
@@ -60,14 +50,10 @@ impl Sources<'_> {
                 needed.contains(file) || (has_computed_require && !reachable.contains(file));
             let mut reported = BTreeSet::new();
             for require in &scan.requires {
-                let Some(module) = require
-                    .module
-                    .as_deref()
-                    .filter(|module| self.is_gone(module))
-                else {
+                let Some(module) = require.module.as_deref() else {
                     continue;
                 };
-                if self.is_fallback(require, module, scan) {
+                if !self.is_gone(module) || self.is_fallback(require, module, scan) {
                     continue;
                 }
 
@@ -76,7 +62,8 @@ impl Sources<'_> {
                         Code::DEPENDENCY_OPTIONAL,
                         format!("{module} is used if it exists; Kong {kong} does not have it"),
                     )
-                } else if was_decided_by_loading(file, require) {
+                } else if has_run(file) && is_top_level_branch(require) {
+                    // Loading went past it, so this version does not take that branch.
                     continue;
                 } else if is_needed {
                     (
@@ -97,6 +84,22 @@ impl Sources<'_> {
         findings
     }
 
+    /// The files that the plugin needs on this version of Kong: those that were loaded, and those
+    /// that it may require later without a `pcall`.
+    fn find_needed_files(&self, has_run: &dyn Fn(&str) -> bool) -> BTreeSet<&str> {
+        self.reachable_by(|file, require| {
+            let required_file = require
+                .module
+                .as_deref()
+                .and_then(|module| self.find_file(module));
+            if required_file.is_some_and(has_run) {
+                return true;
+            }
+            let was_skipped = has_run(file) && is_top_level_branch(require);
+            !require.optional && !was_skipped
+        })
+    }
+
     /// Whether the file can choose between the module and its replacement in this version.
     fn is_fallback(&self, require: &Require, module: &str, file: &Scan) -> bool {
         let replaces =
@@ -112,6 +115,7 @@ impl Sources<'_> {
         for file in self.scans.keys() {
             let module = module_name(file);
             let belongs_to_kong = self.job.known.has_module(&module);
+            // `resty.http.connect` belongs to the library `resty.http`.
             let library: Vec<String> = module.split('.').take(2).map(str::to_owned).collect();
             if belongs_to_kong
                 && !module.starts_with(&self.module_prefix())
@@ -125,4 +129,10 @@ impl Sources<'_> {
         }
         findings
     }
+}
+
+/// Whether the `require` is in a branch outside any function. Loading its file then shows whether
+/// this version of Kong takes the branch.
+fn is_top_level_branch(require: &Require) -> bool {
+    require.conditional && !require.deferred
 }

@@ -58,7 +58,8 @@ fn a_failure_after_using_an_imitation_is_only_a_warning() {
 fn certain_faults_stay_errors_beside_imitations() {
     for (text, expected) in [
         (
-            "local http, log = require 'resty.http', kong.log log.info('x') ngx.log(ngx.ERR, 'x') typo()",
+            "local http, log = require 'resty.http', kong.log \
+             log.info('x') ngx.log(ngx.ERR, 'x') typo()",
             "LOAD_ERROR",
         ),
         (
@@ -124,7 +125,8 @@ fn plugins_can_build_on_bundled_ones() {
         "kong.table.merge(base, {})",
     ] {
         let text = format!(
-            "local base = require 'kong.plugins.acl.handler' local H = {copy} H.PRIORITY = base.PRIORITY + 3 return H"
+            "local base = require 'kong.plugins.acl.handler' \
+             local H = {copy} H.PRIORITY = base.PRIORITY + 3 return H"
         );
         assert_eq!(warnings("3.9", &text, &[]), NONE, "{copy}");
 
@@ -139,11 +141,15 @@ fn plugins_can_build_on_bundled_ones() {
 #[test]
 fn plugins_find_their_own_files() {
     for text in [
-        "local f = assert(io.open(here .. 'data/words.txt')) assert(f:read() == 'one' and f:read('*a') == 'two\\n')",
-        "local n = 0 for _ in io.lines(here .. './data/../data/words.txt') do n = n + 1 end assert(n == 2)",
+        "local f = assert(io.open(here .. 'data/words.txt')) \
+         assert(f:read() == 'one' and f:read('*a') == 'two\\n')",
+        "local n = 0 \
+         for _ in io.lines(here .. './data/../data/words.txt') do n = n + 1 end \
+         assert(n == 2)",
         "assert(dofile(here .. 'answer.lua') == 42)",
         "assert(loadfile(package.searchpath('kong.plugins.p.answer', package.path))() == 42)",
-        "package.preload['kong.singletons'] = function() return 1 end assert(require('kong.' .. 'singletons') == 1)",
+        "package.preload['kong.singletons'] = function() return 1 end \
+         assert(require('kong.' .. 'singletons') == 1)",
     ] {
         let text =
             format!("local here = debug.getinfo(1).source:match('^@(.*/)') {text} {HANDLER}");
@@ -185,10 +191,12 @@ fn files_that_kong_does_not_need_cause_no_errors() {
 fn unknown_kongs_may_have_more_modules_and_rules() {
     for text in [
         "require 'kong.tools.redis.v2' return { name = 'p', fields = {} }",
-        "return { name = 'p', fields = { { consumer_group = require('kong.db.schema.typedefs').no_consumer_group } } }",
+        "return { name = 'p', fields = { \
+         { consumer_group = require('kong.db.schema.typedefs').no_consumer_group } } }",
         "return { name = 'p', fields = {}, supported_partials = {} }",
     ] {
         assert_eq!(schema_errors("3.9", text).len(), 1, "{text}");
+        // Kong Enterprise, and a version after the newest that the linter knows.
         for kong in ["3.4.3.5", "3.10"] {
             assert_eq!(schema_errors(kong, text), NONE, "{kong}: {text}");
         }
@@ -206,7 +214,8 @@ fn entity_checks_must_name_fields_of_their_record() {
         "mutually_exclusive = { A, B }",
         "mutually_exclusive_sets = { set1 = { A }, set2 = { B } }",
         "conditional = { if_field = A, if_match = {}, then_field = B, then_match = {} }",
-        "conditional_at_least_one_of = { if_field = A, if_match = {}, else_then_at_least_one_of = { B } }",
+        "conditional_at_least_one_of = { if_field = A, if_match = {}, \
+         else_then_at_least_one_of = { B } }",
         "custom_entity_check = { field_sources = { A, B }, fn = print }",
     ];
     // Where the checks are in the schema, with a valid A and a valid B for that place.
@@ -218,7 +227,8 @@ fn entity_checks_must_name_fields_of_their_record() {
         ),
         ("fields = { { config = { RECORD, CHECKS } } }", "'a'", "b"),
         (
-            "fields = { { config = { type = 'record', fields = { { list = { type = 'array', elements = { RECORD, CHECKS } } } } } } }",
+            "fields = { { config = { type = 'record', fields = { { list = { type = 'array', \
+             elements = { RECORD, CHECKS } } } } } } }",
             "'a'",
             "b",
         ),
@@ -230,6 +240,7 @@ fn entity_checks_must_name_fields_of_their_record() {
         .iter()
         .flat_map(|check| places.map(|place| (check, place)))
     {
+        // A valid B gives no finding; a field that the record lacks gives one.
         for (name, count) in [(field_b, 0), ("config.c", 1), ("b.c", 1)] {
             let check = check
                 .replace('A', field_a)

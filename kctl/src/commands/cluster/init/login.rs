@@ -31,12 +31,11 @@ const NODE_TOKEN_USES: u32 = 100;
 pub async fn find_admin_client(url: &str, certificates: &Material) -> Outcome<Option<Client>> {
     let stored_contexts = context::load_file()?.contexts.into_values();
     for stored_context in stored_contexts {
-        if stored_context.token.is_none()
-            || !stored_context
-                .endpoints
-                .iter()
-                .any(|endpoint| endpoint == url)
-        {
+        let has_url = stored_context
+            .endpoints
+            .iter()
+            .any(|endpoint| endpoint == url);
+        if !has_url || stored_context.token.is_none() {
             continue;
         }
         let client = Client::new(Context {
@@ -60,10 +59,8 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
     loop {
         // An empty file asks the leader for a new token.
         let _exists = File::create_new(&path);
-        if let Ok(token) = fs::read_to_string(&path)
-            .unwrap_or_default()
-            .parse::<Token>()
-        {
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        if let Ok(token) = text.parse::<Token>() {
             let args = LoginArgs {
                 url: Some(url.into()),
                 token: Some(token.to_string()),
@@ -118,9 +115,11 @@ impl Invitations {
 
     pub fn render(&self) -> String {
         format!(
-            "\nOn each further member, as root (up to {MEMBER_TOKEN_USES}; three members survive the loss of one):\n  {}\n\n\
+            "\nOn each further member, as root (up to {MEMBER_TOKEN_USES}; \
+             three members survive the loss of one):\n  {}\n\n\
              On each Kong node, as root (up to {NODE_TOKEN_USES}):\n  {}\n\n\
-             Both lines are secret and work for one hour. For new ones: kctl cluster token create, kctl node token create\n",
+             Both lines are secret and work for one hour. \
+             For new ones: kctl cluster token create, kctl node token create\n",
             self.member_command, self.node_command
         )
     }

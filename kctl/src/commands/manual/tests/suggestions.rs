@@ -20,6 +20,7 @@ fn sample_value(previous_word: &str) -> &'static str {
         "--role" => "viewer",
         "--kong" | "--kong-version" => "3.9.0",
         "--ttl" | "--timeout" | "--bake" | "--since" => "1h",
+        // A well-formed public key of minisign.
         "--signed-by" => "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fICEiIyQlJico",
         "completion" => "bash",
         _ => "1",
@@ -174,7 +175,7 @@ fn invalid_commands_fail_the_check() {
 }
 
 #[test]
-fn the_reader_knows_every_top_level_command() {
+fn the_parser_of_suggestions_knows_which_commands_need_a_verb() {
     for subcommand in Cli::command().get_subcommands() {
         let text = format!("kctl {}", subcommand.get_name());
         let command = find_commands(&text).find_map(|mention| mention.parse());

@@ -98,7 +98,8 @@ impl NodeOptions {
         };
         let local = LocalPlugins::find(&kong.conf)?.map(|local| local.directory.lua());
         if self.ephemeral && local.is_some() {
-            let message = "this Kong has plugins from --local, and an ephemeral node drops all that its group lacks";
+            let message = "this Kong has plugins from --local, \
+                and an ephemeral node drops all that its group lacks";
             let hint =
                 "leave --ephemeral out, or remove them first: kctl plugin remove NAME --local";
             return Err(Fault::new(Code::ALREADY_SET_UP, message).hint(hint).into());

@@ -1,8 +1,9 @@
-//! Hands the plugins of `--local` over to the agent of a cluster.
+//! The part of `kctl node init` for a Kong that has plugins from `--local`. It takes two steps:
 //!
-//! The agent gets the same Lua directory and the last proof, so neither kong.conf nor Kong changes.
-//! A node may not bring plugins into its group, so the cluster adopts them with the credentials of
-//! the user.
+//! 1. [`LocalPlugins::hand_over`] gives the new agent the same Lua directory, and the *ledger* (the
+//!    state file) of `--local`. So neither kong.conf nor the running Kong changes.
+//! 2. [`LocalPlugins::adopt`] makes the cluster manage the plugins. A node may not bring plugins
+//!    into its group, so this needs the credentials of the user.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::path::Path;
@@ -47,6 +48,7 @@ impl LocalPlugins {
         let directory = Directory::lock(root)?;
         let state = Ledger::peek(&directory.agent())?;
 
+        // Only `--local` itself can finish or roll back a change that it began.
         let mut plugins = state.spec.iter().flat_map(|spec| &spec.plugins);
         if let Some((plugin, _)) =
             plugins.find(|(_, spec)| !spec.operation.is_empty() || state.rollback_due)
@@ -61,8 +63,8 @@ impl LocalPlugins {
         Ok(Some(Self { directory, state }))
     }
 
-    /// Gives the state to the agent. The old state is put aside: a later `--local` would restore
-    /// what the cluster has changed.
+    /// Copies the state to the agent, and renames the old one. With it, a later `--local` would
+    /// undo what the cluster has changed.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
@@ -74,6 +76,7 @@ impl LocalPlugins {
             record.take_over(self.state.clone())
         });
 
+        // The directory may belong to another user, so rename it through a guarded `Place`.
         let backup_name = format!("state.{}", jiff::Timestamp::now().as_second());
         Place::to_change(&state)
             .and_then(|place| {
@@ -97,18 +100,16 @@ impl LocalPlugins {
         let view =
             view.map_err(|_| Fault::new(Code::UNREACHABLE, "no member of your context answers"))??;
 
-        let is_local_plugin = |name: &str| {
-            self.state
-                .proven
-                .listed
+        let local_plugins = &self.state.proven.listed;
+        for found in &view.found {
+            let is_placed_by_kctl = !found.method.is_empty();
+            let is_local = local_plugins
                 .keys()
-                .any(|plugin| plugin.as_str() == name)
-        };
-        for found in view
-            .found
-            .iter()
-            .filter(|found| !found.method.is_empty() && is_local_plugin(&found.name))
-        {
+                .any(|plugin| plugin.as_str() == found.name);
+            if !is_placed_by_kctl || !is_local {
+                continue;
+            }
+
             let (_, accepted) =
                 adopt::start(client, node.as_str(), &found.name, &FlowArgs::default()).await?;
             let Some(operation) = accepted.operation else {
@@ -156,6 +157,7 @@ fn check_tree_owners(root: &Path, state: &LedgerState) -> Result<(), Fault> {
 /// What is left to do if [`LocalPlugins::adopt`] did not run, or failed.
 pub fn not_adopted_warning(node: &NodeId) -> String {
     format!(
-        "the plugins from --local keep running, but the cluster does not manage them yet. Where you are logged in: kctl node adopt {node}"
+        "the plugins from --local keep running, but the cluster does not manage them yet. Where \
+         you are logged in: kctl node adopt {node}"
     )
 }

@@ -1,5 +1,6 @@
 //! Checks that Kong can load an export: with the linter, and with the Kong of this machine if there
-//! is one.
+//! is one. The latter is the agent's *preflight*, which starts a second, *scratch* Kong with the
+//! plugins in a temporary directory.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -64,8 +65,11 @@ pub fn check_releases(
     let modules: BTreeSet<String> = files.map(|(path, _)| module_name(&path)).collect();
     let is_exported = |module: &str| modules.contains(module.trim_end_matches(".init"));
     for release in releases {
+        let plugin = &release.loaded.package.plugin;
         let reports = source::lint_for_kongs(&release.loaded, args, kongs)?;
         for finding in reports.iter().flat_map(|report| &report.findings) {
+            // The linter only warns of a missing module, because a node may have it. An export has
+            // to be complete.
             let Some(module) = &finding.missing_module else {
                 continue;
             };
@@ -74,7 +78,6 @@ pub fn check_releases(
                 continue;
             }
 
-            let plugin = &release.loaded.package.plugin;
             let place = format_location(&finding.file, finding.line as usize);
             let message = format!(
                 "{place}{plugin} requires {module}, which is neither in the export nor in Kong"
@@ -97,10 +100,12 @@ pub fn choose_kong(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Opti
         .or(wanted.map(KnownKong::from))
 }
 
-/// The installed Kong, with a kong.conf and a prefix of its own. It knows nothing of a Kong that
-/// runs here.
+/// This machine's Kong executable, with a temporary kong.conf and prefix. So a test does not touch
+/// a Kong that runs here.
 pub struct LocalKong {
+    /// The agent's adapter, which runs Kong's commands.
     gateway: Kong,
+    /// Its version and the modules that it ships.
     known: KnownKong,
     /// False for old versions of Kong, which need a database to start.
     can_test: bool,
@@ -181,6 +186,7 @@ impl LocalKong {
         } else {
             Preflight::Parse
         };
+        // kong.conf lists the plugins already, so the preflight has none to add.
         let check = self
             .gateway
             .preflight(&WantedPlugins::default(), preflight, &Default::default())
@@ -188,9 +194,9 @@ impl LocalKong {
             .map_err(|failure| self.explain_failure(failure, &lua_dir))?;
 
         // Without the memory or a licence for a scratch Kong, Kong has only parsed the plugins.
-        for limit in self.gateway.observe().await.warnings {
-            if matches!(limit.code, Code::NO_PREFLIGHT | Code::SCRATCH_UNLICENSED) {
-                eprintln!("▲ {}", limit.message);
+        for warning in self.gateway.observe().await.warnings {
+            if matches!(warning.code, Code::NO_PREFLIGHT | Code::SCRATCH_UNLICENSED) {
+                eprintln!("▲ {}", warning.message);
             }
         }
         match check {
@@ -224,13 +230,13 @@ impl LocalKong {
 /// the owner of that file.
 fn runs_without_root(bin: &Path) -> bool {
     let drops_root_in = |prefix: PathBuf| {
-        let clues = KongPaths {
+        let paths = KongPaths {
             bin,
             conf: &locate::conf(),
             prefix: &prefix,
             state_dir: &default_state_dir(),
         };
-        let identity = Identity::find(clues, ProcessTree::of(&prefix).as_ref());
+        let identity = Identity::find(paths, ProcessTree::of(&prefix).as_ref());
         identity.rights.drops_root() && identity.source != Source::Guess
     };
     process::prefixes()

@@ -211,13 +211,15 @@ impl Target {
                 lua_dir.display()
             );
             return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message).hint(
-                "name the path in the image with --lua-dir; it may have letters, digits, `-`, `_`, `.` and `/`",
+                "name the path in the image with --lua-dir; it may have letters, digits, \
+                 `-`, `_`, `.` and `/`",
             ));
         }
 
         let former = fs::read(dir.join(MANIFEST))
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok());
+        // A new volume has only `lost+found`.
         let is_empty = match fs::read_dir(&dir) {
             Ok(mut entries) => {
                 entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))

@@ -148,7 +148,8 @@ pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Resul
     let hint = match is_new(&clash.other) {
         true => "put the same module into both plugins, or into only one of them".into(),
         false => format!(
-            "plugins that share a module change it together: add a release of {} with the same module to this command",
+            "plugins that share a module change it together: \
+             add a release of {} with the same module to this command",
             clash.other
         ),
     };
@@ -163,7 +164,8 @@ fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), 
         (true, _) => {}
         (false, true) => eprintln!("  nginx      the agents add missing settings to kong.conf"),
         (false, false) => eprintln!(
-            "  nginx      add these settings to kong.conf on every node, or let kctl do it: --set-nginx"
+            "  nginx      add these settings to kong.conf on every node, \
+             or let kctl do it: --set-nginx"
         ),
     }
     Ok(())
@@ -173,14 +175,15 @@ fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), 
 async fn find_kongs_to_lint_for(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
     let mut kongs = group_kongs(ctx, group).await?;
     kongs.sort_by_key(|kong| kong.line);
+    // Kongs with the same minor version and the same modules give the same findings.
     kongs.dedup_by(|a, b| (a.line, &a.shipped.modules) == (b.line, &b.shipped.modules));
 
     if kongs.is_empty() {
         let assumed = KongTarget::default();
         if !group_nodes(ctx, group).await?.is_empty() {
             eprintln!(
-                "▲ no node of group {group} has reported its version of Kong, so the linter assumes {assumed}; \
-                 name another with --kong"
+                "▲ no node of group {group} has reported its version of Kong, so the linter \
+                 assumes {assumed}; name another with --kong"
             );
         }
         kongs.push(assumed.into());

@@ -45,6 +45,7 @@ pub(super) async fn check_instance_upgrade(
     if Changes::of(&installed).original == original {
         return keep_priority(source, loaded, &installed);
     }
+    // `adopt` is the request's name for --replace.
     if request.adopt {
         return Ok(loaded);
     }
@@ -70,8 +71,8 @@ pub fn keep_priority(
     instance::make(loaded, None, Changes::of(installed).priority)
 }
 
-/// Gives the release a version of its own if the catalogue has its version with another priority,
-/// but equal sources.
+/// Appends `+priority.N` to the version if the cluster has this version with the same sources, but
+/// another priority. A version names one digest, so the upload would be rejected otherwise.
 pub(super) async fn avoid_version_conflict(
     ctx: &CommandContext,
     source: &Source,
@@ -127,7 +128,8 @@ pub(super) async fn warn_of_lost_priority(
     let old = release::download(&ctx.client, &view.digest, &view.version).await;
     if let Some(priority) = old.ok().and_then(|old| Changes::of(&old).priority) {
         eprintln!(
-            "▲ {} {} was installed with --priority {priority}; this release has the PRIORITY of its handler",
+            "▲ {} {} was installed with --priority {priority}; \
+             this release has the PRIORITY of its handler",
             view.name, view.version
         );
     }

@@ -33,8 +33,10 @@ impl InstallOptions {
         if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
             return Err(CliError::usage(
                 Code::METHOD_INVALID,
-                "--nginx adds a file to the release, but --method path uses the files that are on the nodes",
-                "write the setting into kctl.toml beside handler.lua on the nodes, see kctl explain DECLARATION_INVALID",
+                "--nginx adds a file to the release, \
+                 but --method path uses the files that are on the nodes",
+                "write the setting into kctl.toml beside handler.lua on the nodes, \
+                 see kctl explain DECLARATION_INVALID",
             ));
         }
         if method == Some(InstallMethod::Path)
@@ -42,7 +44,8 @@ impl InstallOptions {
         {
             return Err(CliError::usage(
                 Code::METHOD_INVALID,
-                "--as and --priority change the plugin's files, but --method path uses the files that are on the nodes",
+                "--as and --priority change the plugin's files, \
+                 but --method path uses the files that are on the nodes",
                 "leave --method path and --path out",
             ));
         }
@@ -64,7 +67,7 @@ impl InstallOptions {
         };
         Ok(Self {
             request,
-            lint: args.judge.clone(),
+            lint: args.linter.clone(),
             signature: args.signature.clone(),
             ..defaults
         })
@@ -130,7 +133,8 @@ pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String
         return Err(CliError::usage(
             Code::METHOD_INVALID,
             format!(
-                "--tree and --make are for --method luarocks, --path is for --method path, not for {name}"
+                "--tree and --make are for --method luarocks, --path is for --method path, \
+                 not for {name}"
             ),
             "see kctl plugin install --help",
         ));

@@ -59,8 +59,8 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     }
 
     let check = UpgradeCheck {
-        target: args.judge.kong.unwrap_or_default(),
-        policies: &args.judge.policy,
+        target: args.linter.kong.unwrap_or_default(),
+        policies: &args.linter.policy,
     };
     let mut reports = Vec::new();
     for group in &groups {
@@ -72,9 +72,9 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
         )
         .await?;
         reports.extend(check_releases(check, group, &releases, name)?);
-        let unmanaged = report_unmanaged_plugins(check, group, &nodes);
-        reports
-            .extend(unmanaged.filter(|entry| name.is_none_or(|name| entry.report.plugin == name)));
+        let mut unmanaged = report_unmanaged_plugins(check, group, &nodes);
+        unmanaged.retain(|entry| name.is_none_or(|name| entry.report.plugin == name));
+        reports.extend(unmanaged);
     }
     if let Some(name) = name
         && reports.is_empty()
@@ -124,7 +124,8 @@ fn print_reports(
     if !silent_nodes.is_empty() {
         let silent_nodes = join_names(&ids(&silent_nodes));
         eprintln!(
-            "▲ {silent_nodes}: no recent report, so plugins that were installed by hand may be missing here"
+            "▲ {silent_nodes}: no recent report, \
+             so plugins that were installed by hand may be missing here"
         );
     }
 
@@ -139,7 +140,7 @@ fn print_reports(
         Format::Table | Format::Wide => {
             let notes = args.notes || ctx.printer.format == Format::Wide;
             let text = render_text(reports, group_count > 1, notes);
-            let target = args.judge.kong.unwrap_or_default();
+            let target = args.linter.kong.unwrap_or_default();
             let last_line = summarize(&lint_reports, target, silent_nodes.is_empty());
             ctx.printer.print_text(&format!("{text}{last_line}\n"))?;
         }
@@ -216,7 +217,7 @@ fn report_unmanaged_plugins<'a>(
     check: UpgradeCheck<'_>,
     group: &'a str,
     nodes: &[&'a NodeView],
-) -> impl Iterator<Item = InstalledReport<'a>> {
+) -> Vec<InstalledReport<'a>> {
     let mut plugins_by_name: BTreeMap<&str, (&FoundPluginView, Vec<&str>)> = BTreeMap::new();
     for node in nodes {
         for plugin in &node.found {
@@ -227,17 +228,32 @@ fn report_unmanaged_plugins<'a>(
         }
     }
 
-    plugins_by_name.into_iter().filter_map(move |(name, (plugin, nodes))| {
-        let why = format!("kctl does not manage {name} on {}, and so cannot check it", join_names(&nodes));
-        let help = format!(
-            "let kctl manage it: kctl node adopt {} {name}; or check its source: kctl plugin lint DIRECTORY --kong {}",
-            nodes.first()?,
-            check.target
+    let mut reports = Vec::new();
+    for (name, (plugin, nodes)) in plugins_by_name {
+        let Ok(plugin_name) = PluginName::parse(name) else {
+            continue;
+        };
+        let why = format!(
+            "kctl does not manage {name} on {}, and so cannot check it",
+            join_names(&nodes)
         );
-        let help = if plugin.external { "a plugin server runs it; try it on a test node".to_owned() } else { help };
-        let report = check.report_unchecked(&PluginName::parse(name).ok()?, &plugin.version, why, help);
-        Some(InstalledReport { group, nodes, report })
-    })
+        let help = if plugin.external {
+            "a plugin server runs it; try it on a test node".to_owned()
+        } else {
+            format!(
+                "let kctl manage it: kctl node adopt {} {name}; or check its source: \
+                 kctl plugin lint DIRECTORY --kong {}",
+                nodes[0], check.target
+            )
+        };
+        let report = check.report_unchecked(&plugin_name, &plugin.version, why, help);
+        reports.push(InstalledReport {
+            group,
+            nodes,
+            report,
+        });
+    }
+    reports
 }
 
 fn ids<'a>(nodes: &[&'a NodeView]) -> Vec<&'a str> {
@@ -289,7 +305,8 @@ fn summarize(reports: &[LintReport], target: KongTarget, all_nodes_report: bool)
         (Some(broken), None) => format!("✖ fix before the upgrade to Kong {target}: {broken}"),
         (Some(broken), Some(undecided)) => {
             format!(
-                "✖ fix before the upgrade to Kong {target}: {broken}; kctl cannot tell for {undecided}"
+                "✖ fix before the upgrade to Kong {target}: {broken}; \
+                 kctl cannot tell for {undecided}"
             )
         }
         (None, Some(undecided)) => {

@@ -1,4 +1,6 @@
-//! Shows the rocks of a command before anything is uploaded.
+//! Prints how a command's dependencies were resolved, before anything is uploaded: a table of the
+//! downloaded rocks, then notes. A rock is *provided* if the nodes have it, so that it is not
+//! packed.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +35,8 @@ fn describe_provided_rocks(resolution: &Resolution) -> Vec<String> {
         let guessed = kongs.iter().filter(|kong| kong.is_guessed());
         lines.extend(guessed.map(|kong| {
             format!(
-                "▲ kctl does not know the rocks of Kong {}, and assumes those of the nearest version",
+                "▲ kctl does not know the rocks of Kong {}, \
+                 and assumes those of the nearest version",
                 kong.version
             )
         }));
@@ -145,7 +148,8 @@ fn describe_other_server(Rock { entry, server, .. }: &Rock, servers: &Servers) -
         offers.filter(|offer| offer.server != *server && !offer.file.version.is_development());
     let other = others.max_by(|a, b| a.file.version.cmp(&b.file.version))?;
     Some(format!(
-        "▲ {} is also on {}, up to {}; a rock comes from the first server that has a matching version",
+        "▲ {} is also on {}, up to {}; \
+         a rock comes from the first server that has a matching version",
         entry.full_name(),
         other.server.label,
         other.file.version

@@ -1,4 +1,6 @@
-//! Collects the texts that may suggest commands, without the syntax of the files that hold them.
+//! Collects the texts in which the parent module's tests look for suggested `kctl …` commands:
+//! string literals, help texts, templates, deployment files and Markdown. Each reader strips the
+//! syntax of its kind of file, so that a command looks as a user would see it.
 
 use std::fs;
 
@@ -76,7 +78,8 @@ fn read_product_code() -> Vec<Text> {
 }
 
 pub fn read_string_literals() -> Vec<Text> {
-    // Comments and characters match too, so that a quote in them begins no string.
+    // The alternatives are a comment, a character, a raw string (group 1) and a string (group 2).
+    // The first two are matched only so that a quote in them begins no string.
     let token = Regex::new(r##"(?s)//[^\n]*|'\\?.'|r#"(.*?)"#|"((?:\\.|[^"\\])*)""##).unwrap();
     let mut texts = Vec::new();
     for file in read_product_code() {
@@ -105,7 +108,8 @@ fn render_literal(literal: &str) -> String {
     replace(&text, r"\{[^{}]*\}", PLACEHOLDER)
 }
 
-/// Repeats each chain of calls that begins with `SuggestedCommand::new("…")`.
+/// Finds each chain of calls that begins with `SuggestedCommand::new("…")` in the source code, and
+/// makes the same calls with placeholders.
 pub fn read_built_commands() -> Vec<Text> {
     // A method's name and its argument, which may have one level of parentheses.
     let call = Regex::new(r"\s*\.(\w+)\(((?:[^()]|\([^()]*\))*)\)").unwrap();
@@ -175,6 +179,7 @@ pub fn read_deployment_files() -> Vec<Text> {
     let mut files = read_files("deploy", "");
     files.retain(|file| !file.origin.ends_with(".test.yml"));
     for file in &mut files {
+        // Fill in the `{{ … }}` of templates, and join lines that end with a backslash.
         let text = replace(&file.content, r"\{\{.*?\}\}", PLACEHOLDER);
         let text = replace(&text, r"\s*\\\n\s*", " ");
         // Removes the quotes around a value of YAML or JSON.

@@ -232,7 +232,8 @@ fn unsupported_reason(version: KongVersion) -> Option<&'static str> {
         Some("is not supported; the oldest supported version is 0.5")
     } else if !before(0, 9, 0) && before(0, 9, 7) {
         Some(
-            "loses `custom_plugins` on the way to nginx and never loads custom plugins; upgrade to 0.9.7 or later",
+            "loses `custom_plugins` on the way to nginx and never loads custom plugins; \
+             upgrade to 0.9.7 or later",
         )
     } else {
         None

@@ -5,8 +5,8 @@
 //! Pure: bytes in, bytes out. It reads the result of every edit again, and returns an error if
 //! anything else changed.
 //!
-//! The two values are the names in `plugins`, and `lua_package_path`, where the link directory
-//! comes before the user's own path.
+//! The two values are the names in `plugins`, and `lua_package_path`. There, the *link directory*,
+//! in which kctl links its releases, comes before the user's own path.
 
 mod directive;
 mod grammar;
@@ -77,6 +77,8 @@ impl KongConf {
         Self::parse_as(text, Style::default())
     }
 
+    /// Reads the file as a Kong with this `style` does.
+    ///
     /// # Errors
     /// `CONF_TOO_LARGE`; `CONF_UNPARSABLE` when Kong cannot read the file either.
     pub fn parse_as(text: &[u8], style: Style) -> Result<Self, Failure> {
@@ -227,8 +229,8 @@ impl KongConf {
             return Err(Failure::new(
                 Code::CONF_EDIT_UNSAFE,
                 format!(
-                    "the `{}` or `lua_package_path` line is written in a way that cannot be changed safely; write it on one line, \
-                     without a comment after it",
+                    "the `{}` or `lua_package_path` line is written in a way that cannot be \
+                     changed safely; write it on one line, without a comment after it",
                     self.style.lists.key()
                 ),
             ));
@@ -253,6 +255,7 @@ impl KongConf {
         Self::parse_as(&text, self.style)
     }
 
+    /// The line in effect for `key`: the last one.
     fn entry(&self, key: &str) -> Option<&grammar::Entry> {
         self.parsed
             .entries
@@ -277,8 +280,8 @@ fn has_vault_reference(value: &[u8]) -> bool {
 
 fn unmanaged(key: &str) -> Failure {
     let message = format!(
-        "kctl cannot edit `{key}`, because its value is not plain text (a vault reference, a number, a `#` that this Kong misreads, \
-         or a section of that name); change it by hand"
+        "kctl cannot edit `{key}`, because its value is not plain text (a vault reference, a \
+         number, a `#` that this Kong misreads, or a section of that name); change it by hand"
     );
     Failure::new(Code::UNMANAGED_VALUE, message)
 }

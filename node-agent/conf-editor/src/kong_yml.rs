@@ -29,6 +29,8 @@ pub struct KongYml {
 }
 
 impl KongYml {
+    /// Parses a file whose list of plugins is under `key`.
+    ///
     /// # Errors
     /// `CONF_TOO_LARGE`, `CONF_UNPARSABLE`; `CONF_YAML_UNSAFE` for notations that cannot be edited
     /// line by line.

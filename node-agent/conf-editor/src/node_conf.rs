@@ -17,6 +17,8 @@ pub enum NodeConf {
 }
 
 impl NodeConf {
+    /// Parses `text` in the format `grammar`.
+    ///
     /// # Errors
     /// `CONF_TOO_LARGE`, `CONF_UNPARSABLE`, `CONF_YAML_UNSAFE`.
     pub fn parse(text: &[u8], grammar: Grammar) -> Result<Self, Failure> {

@@ -14,6 +14,7 @@ use kctl_conf_editor::dialect::{Dialect, Grammar};
 use kctl_conf_editor::kong_conf::{Comments, ConfChange, ManagedLuaPath};
 use kctl_conf_editor::node_conf::NodeConf;
 
+/// The version in a file name like `kong-3.9.1.conf.default`.
 fn version_of(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_str()?.strip_prefix("kong-")?;
     let end = [".conf.default", ".conf", ".yml"]
@@ -159,8 +160,18 @@ fn edits_of_kongs_default_files_can_be_undone() {
 
 #[test]
 fn edits_of_files_like_kongs_own_can_be_undone() {
-    let conf = "# Settings that are commented out have these values.\n\n#log_level = notice  # how much\n\n#KEY = VALUE      # Comma-separated\n      \
-        # names of plugins.\n      #\n      # More about them.\n\n#lua_package_path = ./?.lua;./?/init.lua;  # where\n      # modules are\n\n#last = 1\n";
+    // The layout of Kong's default file. Each version fills in its `KEY` and `VALUE`.
+    let conf = concat!(
+        "# Settings that are commented out have these values.\n\n",
+        "#log_level = notice  # how much\n\n",
+        "#KEY = VALUE      # Comma-separated\n",
+        "      # names of plugins.\n",
+        "      #\n",
+        "      # More about them.\n\n",
+        "#lua_package_path = ./?.lua;./?/init.lua;  # where\n",
+        "      # modules are\n\n",
+        "#last = 1\n",
+    );
     for (version, key, value) in [
         ("0.9.9", "custom_plugins", ""),
         ("0.10.4", "custom_plugins", ""),

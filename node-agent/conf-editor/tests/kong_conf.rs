@@ -1,4 +1,7 @@
 //! Tests that the editor for kong.conf loses no byte, also on the unusual files that Kong accepts.
+//!
+//! An edit changes the list `plugins`, and puts a numbered *link directory* (`/opt/kctl/gen/N`) at
+//! the head of `lua_package_path`. The plugin that the tests add or remove is usually named `x`.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -115,6 +118,7 @@ fn names_are_the_ones_kong_would_load() {
 fn a_list_that_is_not_plain_text_is_an_error() {
     for text in [
         "plugins = {vault://env/plugins}",
+        // Kong's reader makes a number, a list and a section of these.
         "plugins = 1e3",
         "plugins = a_blank_b",
         "[plugins]",
@@ -317,6 +321,7 @@ fn style(version: &str) -> Style {
     }
 }
 
+/// As [`edit`], for the Kong with this version.
 fn edit_as(version: &str, text: &str, change: &ConfChange) -> Result<String, Code> {
     let conf = KongConf::parse_as(text.as_bytes(), style(version)).map_err(|e| e.code)?;
     let edited = conf.edit(change, &managed_path()).map_err(|e| e.code)?;
@@ -435,10 +440,12 @@ fn an_edit_that_makes_an_old_kong_misread_a_comment_is_an_error() {
         add: set(&["x"]),
         ..ConfChange::default()
     };
+    // This Kong would read the comment as a part of the list `a,x`.
     assert_eq!(
         edit_as("0.9.0", "custom_plugins = a # c\n", &add),
         Err(Code::CONF_EDIT_UNSAFE)
     );
+    // This Kong would read the comment as the value of the emptied list.
     assert_eq!(
         edit_as("0.13.1", "custom_plugins = x # c\n", &remove(&["x"])),
         Err(Code::CONF_EDIT_UNSAFE)
@@ -454,7 +461,8 @@ fn a_new_line_stands_below_the_comment_that_documents_it() {
     for (text, expected) in [
         (
             "#plugins = bundled  # which\n      # ones\n\nb = 1\n",
-            "#plugins = bundled  # which\n      # ones\nplugins = bundled,x # added by kctl\n\nb = 1\n",
+            "#plugins = bundled  # which\n      # ones\nplugins = bundled,x # added by kctl\n\n\
+             b = 1\n",
         ),
         (
             "# plugins=bundled",
@@ -489,7 +497,7 @@ fn any_line() -> impl Strategy<Value = String> {
         names,
         prop::sample::select(vec![",", " , ", ",\\\n  ", ",\\\n# note\n "]),
     )
-        .prop_map(|(n, s)| n.join(s));
+        .prop_map(|(names, separator)| names.join(separator));
     let path = prop::sample::select(vec![
         "./?.lua;;",
         "/x/\\#y/?.lua;/z/?.lua",
@@ -499,13 +507,15 @@ fn any_line() -> impl Strategy<Value = String> {
     ]);
     let end = prop::sample::select(vec!["", " ", "\t# note", "#x", "\\", "\r"]);
     prop_oneof![
-        (list.clone(), end.clone()).prop_map(|(v, e)| format!("plugins = {v}{e}")),
-        (list, end.clone()).prop_map(|(v, e)| format!("custom_plugins = {v}{e}")),
+        (list.clone(), end.clone())
+            .prop_map(|(value, ending)| format!("plugins = {value}{ending}")),
+        (list, end.clone()).prop_map(|(value, ending)| format!("custom_plugins = {value}{ending}")),
         Just("#plugins = bundled # these".to_owned()),
         Just("#custom_plugins =    # these".to_owned()),
         Just("    # and more".to_owned()),
-        (path, end.clone()).prop_map(|(v, e)| format!("lua_package_path={v}{e}")),
-        ("[a-z_]{1,6}", "[ -~]{0,12}", end).prop_map(|(k, v, e)| format!("{k} = {v}{e}")),
+        (path, end.clone()).prop_map(|(value, ending)| format!("lua_package_path={value}{ending}")),
+        ("[a-z_]{1,6}", "[ -~]{0,12}", end)
+            .prop_map(|(key, value, ending)| format!("{key} = {value}{ending}")),
         "[ -~]{0,20}",
         Just("# comment = 1".to_owned()),
         Just(String::new()),
@@ -515,13 +525,15 @@ fn any_line() -> impl Strategy<Value = String> {
 
 fn any_file() -> impl Strategy<Value = String> {
     let ends = prop::sample::select(vec!["\n", "\r\n"]);
-    (prop::collection::vec(any_line(), 0..8), ends, any::<bool>()).prop_map(|(lines, end, last)| {
-        let mut text = lines.join(end);
-        if last {
-            text.push_str(end);
-        }
-        text
-    })
+    (prop::collection::vec(any_line(), 0..8), ends, any::<bool>()).prop_map(
+        |(lines, end, has_final_break)| {
+            let mut text = lines.join(end);
+            if has_final_break {
+                text.push_str(end);
+            }
+            text
+        },
+    )
 }
 
 proptest! {
@@ -537,7 +549,9 @@ proptest! {
     #[test]
     fn edits_change_only_the_listed_names_and_the_link_dir(
         text in any_file(),
-        version in prop::sample::select(vec!["0.9.0", "0.10.0", "0.13.1", "0.14.1", "1.5.1", "3.0.0", "3.9.1"]),
+        version in prop::sample::select(vec![
+            "0.9.0", "0.10.0", "0.13.1", "0.14.1", "1.5.1", "3.0.0", "3.9.1",
+        ]),
     ) {
         // Files that Kong cannot read, or that the editor refuses, are not of interest here.
         let Ok(conf) = KongConf::parse_as(text.as_bytes(), style(version)) else { return Ok(()) };
@@ -548,10 +562,13 @@ proptest! {
         expected.insert("x".into());
         prop_assert_eq!(after.plugins().unwrap().into_iter().collect::<BTreeSet<_>>(), expected);
         prop_assert_eq!(after.link_dir(&managed_path()), link_dir(1));
-        prop_assert_eq!(after.users_lua_path(&managed_path()), conf.users_lua_path(&managed_path()));
+        let users_path = conf.users_lua_path(&managed_path());
+        prop_assert_eq!(after.users_lua_path(&managed_path()), users_path);
         let others = |conf: &KongConf| {
             let mut map = conf.to_map();
-            map.retain(|key, _| !matches!(key.as_str(), "plugins" | "custom_plugins" | "lua_package_path"));
+            for key in ["plugins", "custom_plugins", "lua_package_path"] {
+                map.remove(key);
+            }
             map
         };
         prop_assert_eq!(others(&after), others(&conf));
@@ -561,7 +578,8 @@ proptest! {
 
         // Another link directory changes only its number.
         let next = after.edit(&add(&["x"], 2), &managed_path()).unwrap();
-        let renamed = String::from_utf8(edited).unwrap().replace("/opt/kctl/gen/1/", "/opt/kctl/gen/2/");
+        let edited = String::from_utf8(edited).unwrap();
+        let renamed = edited.replace("/opt/kctl/gen/1/", "/opt/kctl/gen/2/");
         prop_assert_eq!(String::from_utf8(next).unwrap(), renamed);
 
         // Removing the name restores the file, unless the file listed it before.
@@ -577,11 +595,13 @@ proptest! {
         after in "(# [a-z]{0,9}\n|z[a-z]{0,4} = [a-z]{0,5}\r\n){0,3}",
     ) {
         let text = format!("{before}plugins = bundled # end\n{after}");
-        let edited = edit(&text, &ConfChange { add: set(&["x"]), ..ConfChange::default() }).unwrap();
+        let change = ConfChange { add: set(&["x"]), ..ConfChange::default() };
+        let edited = edit(&text, &change).unwrap();
         prop_assert_eq!(edited, format!("{before}plugins = bundled,x # end\n{after}"));
     }
 }
 
+/// A change that asks for exactly these nginx settings.
 fn nginx(settings: &[&str]) -> ConfChange {
     let settings = settings
         .iter()
@@ -618,14 +638,15 @@ fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
         (
             "nginx_http_lua_shared_dict = mine 1m # why\nx = 1\n",
             &[DICT_A],
-            "nginx_http_lua_shared_dict = mine 1m # why\nnginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m # added by \
-             kctl\nx = 1\n",
+            "nginx_http_lua_shared_dict = mine 1m # why\nnginx_http_lua_shared_dict = mine 1m; \
+             lua_shared_dict a 1m # added by kctl\nx = 1\n",
         ),
         (
             "nginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m",
             &[DICT_A, DICT_B],
-            "nginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m\nnginx_http_lua_shared_dict = mine 1m; lua_shared_dict a \
-             1m; lua_shared_dict b 2m # added by kctl",
+            "nginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m\n\
+             nginx_http_lua_shared_dict = mine 1m; lua_shared_dict a 1m; \
+             lua_shared_dict b 2m # added by kctl",
         ),
     ] {
         let edited = edit(text, &nginx(wanted)).unwrap();
@@ -664,20 +685,20 @@ fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
 fn our_line_is_rewritten_after_the_user_edits_theirs() {
     let text = edit("nginx_http_lua_shared_dict = mine 1m\n", &nginx(&[DICT_A])).unwrap();
     let text = text.replacen("mine 1m", "mine 5m", 1);
-    let a = NginxSetting::parse(DICT_A).unwrap();
+    let dict_a = NginxSetting::parse(DICT_A).unwrap();
     assert!(
         !KongConf::parse(text.as_bytes())
             .unwrap()
             .nginx()
-            .contains(&a),
+            .contains(&dict_a),
         "it has to be written anew"
     );
-    let reparse = edit(&text, &nginx(&[DICT_A])).unwrap();
+    let rewritten = edit(&text, &nginx(&[DICT_A])).unwrap();
     assert!(
-        reparse.ends_with(
+        rewritten.ends_with(
             "nginx_http_lua_shared_dict = mine 5m; lua_shared_dict a 1m # added by kctl\n"
         ),
-        "{reparse}"
+        "{rewritten}"
     );
 }
 
@@ -722,6 +743,7 @@ fn conflicting_and_unreadable_nginx_settings_are_errors() {
 /// Lists these plugins with a server each, in link directory `n`.
 fn with_servers(plugins: &[&str], n: u64) -> ConfChange {
     let settings = |plugin: &&str| {
+        // Only every second change has a start command, so that its line comes and goes.
         let start = n.is_multiple_of(2).then(|| "sleep 1".to_owned());
         (
             plugin.to_string(),
@@ -738,6 +760,7 @@ fn with_servers(plugins: &[&str], n: u64) -> ConfChange {
     }
 }
 
+/// Drops all of kctl's servers, and takes the plugins `removed` off the list.
 fn without_servers(removed: &[&str]) -> ConfChange {
     ConfChange {
         servers: Some(Default::default()),
@@ -797,9 +820,11 @@ fn a_list_of_servers_from_a_vault_is_not_edited() {
 
 #[test]
 fn a_replaced_server_returns_after_a_rollback_and_goes_with_its_plugin() {
+    // The user's server `go` runs the plugin `x`, as the name of its socket shows.
     let others = "pluginserver_py_socket = /p.sock\n";
     let text = format!(
-        "plugins = bundled,x\npluginserver_names = py,go\npluginserver_go_socket = /k/x.socket\n{others}"
+        "plugins = bundled,x\npluginserver_names = py,go\npluginserver_go_socket = /k/x.socket\n\
+         {others}"
     );
     let taken_over = edit(
         &edit(&text, &with_servers(&["x"], 1)).unwrap(),

@@ -75,7 +75,8 @@ fn names_are_added_to_every_form_of_list() {
         (
             "a: 1\n# custom_plugins:\n  # - hello\n  # - ...\n\nb: 1\n",
             &format!(
-                "a: 1\n# custom_plugins:\n  # - hello\n  # - ...\ncustom_plugins: {MARK}\n  - x\n\nb: 1\n"
+                "a: 1\n# custom_plugins:\n  # - hello\n  # - ...\ncustom_plugins: {MARK}\n  - x\n\
+                 \nb: 1\n"
             ),
         ),
         ("a: 1\n", &format!("a: 1\ncustom_plugins: {MARK}\n  - x\n")),
@@ -206,7 +207,8 @@ fn unsupported_notations_are_errors() {
 
 #[test]
 fn the_link_dir_is_in_the_lua_path_of_the_nginx_block() {
-    let text = "custom_plugins:\n  - a\nnginx: |\n  http {\n    lua_package_path ';;';\n    lua_code_cache on;\n  }\n";
+    let text = "custom_plugins:\n  - a\nnginx: |\n  http {\n    lua_package_path ';;';\n    \
+        lua_code_cache on;\n  }\n";
     let change = |n: Option<u64>| ConfChange {
         add: set(&["x"]),
         link_dir: n.map(|n| PathBuf::from(format!("/opt/kctl/gen/{n}"))),
@@ -280,7 +282,8 @@ proptest! {
     #[test]
     fn parsing_and_editing_never_panic(text in "[ -~\n]{0,80}") {
         if let Ok(yml) = KongYml::parse(text.as_bytes(), CUSTOM) {
-            let _ = yml.edit(&ConfChange { add: set(&["x"]), ..ConfChange::default() }, &managed_path());
+            let change = ConfChange { add: set(&["x"]), ..ConfChange::default() };
+            let _ = yml.edit(&change, &managed_path());
         }
     }
 

@@ -1,5 +1,13 @@
-//! State that the adapter keeps over a restart of the agent: the edit in progress, when it sent
-//! which configuration to the running master, and which workers were proven with it.
+//! What the Kong adapter remembers over a restart of the agent, in the file `kong.json`.
+//!
+//! A change records three things, in this order:
+//!
+//! 1. A [`PendingEdit`], before kong.conf is edited.
+//! 2. A [`Load`], before nginx's master gets the signal (HUP) to reload.
+//! 3. A [`Proof`], once the new workers are verified to run the wanted plugins.
+//!
+//! Each configuration loads its plugins from a *link directory* of its own. The times of the loads
+//! tell which of these directories old workers may still read from.
 //!
 //! It is safe to lose. Everything in it is about one master of one boot. Without it the adapter
 //! observes again, reloads once more than needed, or keeps a directory longer.
@@ -25,7 +33,7 @@ use crate::guarded;
 
 /// Number of reloads that are remembered. Older ones have no workers left in practice.
 const MAX_LOADS: usize = 64;
-/// The step that keeps a copy of `.kong_env`.
+/// The name of the write that copies `.kong_env`. Tests inject faults by such *step* names.
 const KEEP_PREPARED_STEP: &str = "kong.keep-armed";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -104,7 +112,7 @@ impl AdapterState {
     }
 
     /// Forgets everything about another master. The edit in progress stays, because files outlive
-    /// processes.
+    /// processes. `prepared` is the link directory that the new master has started with.
     fn switch_to_master(&mut self, tree: &ProcessTree, prepared: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
@@ -207,13 +215,14 @@ impl AdapterState {
                 found.extend(proof.wanted.link_dir.clone());
                 continue;
             }
+
             let started = worker.id.started;
-            let first = self
+            let last_proven = self
                 .loads
                 .iter()
                 .rposition(|load| load.proven.is_some_and(|at| at <= started))
                 .unwrap_or(0);
-            let possible = self.loads[first.min(self.loads.len())..]
+            let possible = self.loads[last_proven.min(self.loads.len())..]
                 .iter()
                 .take_while(|load| load.sent <= started);
             found.extend(possible.filter_map(|load| load.link_dir.clone()));
@@ -321,7 +330,8 @@ impl AdapterStateFile {
         })
     }
 
-    /// Records a HUP with this configuration before it is sent.
+    /// Records a HUP before it is sent, and forgets the last proof. The reload takes Kong from the
+    /// link directory `before` to `link_dir`. `log` marks where the error logs end now.
     pub fn record_reload(
         &self,
         tree: &ProcessTree,
@@ -378,9 +388,12 @@ impl AdapterStateFile {
             workers: tree.serving().collect(),
         };
         let state = self.snapshot();
-        if state.proof.as_ref() == Some(&proof) && state.pending.is_none() && !state.restarting {
+        let is_recorded =
+            state.proof.as_ref() == Some(&proof) && state.pending.is_none() && !state.restarting;
+        if is_recorded {
             return Ok(());
         }
+
         self.update("kong.proven", |state| {
             state.switch_to_master(tree, wanted.link_dir.clone());
             state.proof = Some(proof);
@@ -474,6 +487,7 @@ mod tests {
             sent,
             proven,
         };
+        // Four link directories, each with the ticks of its HUP and its proof. The third failed.
         let state = AdapterState {
             loads: vec![
                 load(1, 0, Some(0)),
@@ -511,9 +525,11 @@ mod tests {
             .record_reload(&first, None, None, Vec::new(), None)
             .unwrap();
         record.record_proof(&first, &wanted).unwrap();
+
         let state = AdapterStateFile::open(dir.path()).snapshot();
         assert_eq!(state.pending, None);
         assert!(state.covers(&wanted, &first));
+        // A draining worker does not matter, but a new process with a known pid does.
         assert!(state.covers(&wanted, &tree(&[(3, 50, false), (9, 10, true)])));
         assert!(!state.covers(&wanted, &tree(&[(3, 51, false)])));
         assert!(!state.covers(

@@ -74,6 +74,7 @@ const DEFAULT_WORKSPACE: &str = "default";
 /// The default of Kong Enterprise's setting `rbac_auth_header`.
 const TOKEN_HEADER: &str = "Kong-Admin-Token";
 
+/// A client for one listener of one Kong. It keeps no connection open.
 #[derive(Clone, Debug)]
 pub struct AdminApi {
     endpoint: Endpoint,
@@ -81,8 +82,11 @@ pub struct AdminApi {
     timeout: Duration,
     credentials: Credentials,
     token_header: String,
+    /// The header value that a scratch Kong demands.
     secret: Option<Secret>,
+    /// Set if `GET /` may fail on this node because of a bug in Kong.
     root_workaround: Option<root::RootWorkaround>,
+    /// Set if Kong has a database, whose outage may explain a failed request.
     database: Option<Database>,
 }
 
@@ -155,6 +159,8 @@ impl AdminApi {
         })
     }
 
+    /// Asks `/status/ready` whether Kong can serve requests.
+    ///
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_BAD_ANSWER`, `DATABASE_UNREACHABLE`.
     pub async fn readiness(&self) -> Result<Readiness, Failure> {
@@ -239,6 +245,7 @@ impl AdminApi {
         path: &str,
         mut visit: impl FnMut(&str, &Value) + Send,
     ) -> Result<(), Failure> {
+        // A repeated offset or id shows that the paging is broken, so rows may be missing.
         let mut seen_offsets: HashSet<String> = HashSet::new();
         let mut seen_ids: HashSet<String> = HashSet::new();
         let base = format!("{path}?size={PAGE_SIZE}");
@@ -255,6 +262,7 @@ impl AdminApi {
                 }
                 visit(id, &row);
             }
+
             let Some(offset) = page.offset.as_str() else {
                 return match page.next {
                     Value::Null => Ok(()),
@@ -368,6 +376,7 @@ impl AdminApi {
         if status == StatusCode::NOT_FOUND {
             return Ok(vec![PATHLESS.to_owned()]);
         }
+
         let page: Page = parse_response("/workspaces", status, &body)?;
         let rows = page.rows("/workspaces")?;
         if !page.next.is_null() {

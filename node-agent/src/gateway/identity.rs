@@ -71,6 +71,7 @@ pub struct KongPaths<'a> {
 }
 
 impl Identity {
+    /// The identity of this process.
     pub fn own() -> Self {
         Self {
             rights: Rights::own(),
@@ -79,8 +80,9 @@ impl Identity {
         }
     }
 
-    pub fn find(clues: KongPaths<'_>, tree: Option<&ProcessTree>) -> Self {
-        tree.map_or_else(|| Self::of_next_start(clues), Self::of_master)
+    /// The identity of the running master in `tree`, or of Kong's next start if it is down.
+    pub fn find(paths: KongPaths<'_>, tree: Option<&ProcessTree>) -> Self {
+        tree.map_or_else(|| Self::of_next_start(paths), Self::of_master)
     }
 
     fn of_master(tree: &ProcessTree) -> Self {
@@ -101,15 +103,17 @@ impl Identity {
         }
     }
 
-    fn of_next_start(clues: KongPaths<'_>) -> Self {
-        let last = clues.last_master();
+    /// Infers the identity while Kong is down: from its systemd unit, else from the record of the
+    /// last master, else from the owner of its files.
+    fn of_next_start(paths: KongPaths<'_>) -> Self {
+        let last = paths.last_master();
         let last_unit = last
             .as_ref()
             .and_then(|last| Unit::named(last.unit.as_deref()?));
         // Kong's package brings a unit even where another supervisor starts Kong, perhaps as
         // another user.
         let packaged =
-            || Unit::of(clues.prefix, None).filter(|unit| last.is_none() || unit.is_in_use());
+            || Unit::of(paths.prefix, None).filter(|unit| last.is_none() || unit.is_in_use());
         if let Some(unit) = last_unit.or_else(packaged)
             && let Some(rights) = unit.rights()
         {
@@ -119,6 +123,7 @@ impl Identity {
                 variables: unit.variables().into_iter().collect(),
             };
         }
+
         if let Some(LastMaster {
             rights, variables, ..
         }) = last
@@ -129,7 +134,8 @@ impl Identity {
                 variables,
             };
         }
-        match clues.find_other_owner() {
+
+        match paths.find_other_owner() {
             Some(owner) => Self {
                 rights: Rights::of_owner(owner),
                 source: Source::Guess,
@@ -228,6 +234,7 @@ impl KongPaths<'_> {
             .find(|(user, _)| *user != own.as_raw())
     }
 
+    /// Saves the identity of the running master, unless the record already has it.
     fn record_master(&self, identity: &Identity, tree: &ProcessTree) {
         let last = LastMaster {
             prefix: self.prefix.to_owned(),

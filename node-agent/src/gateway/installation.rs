@@ -2,6 +2,9 @@
 //!
 //! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree.
 //! Other installations start it through a script, which names the tree or the next executable.
+//!
+//! A *tree* is a directory such as `/usr/local`, in which LuaRocks installs packages (*rocks*). Its
+//! *manifest* lists them. A *stamp* is a hash of files' metadata, to notice that they changed.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod cli;
@@ -50,6 +53,7 @@ pub struct Installation {
 impl Installation {
     /// Follows the scripts from `bin` on, and looks for a tree above every path that they name.
     pub fn of(bin: &Path) -> Self {
+        // `executables` is also the work queue: it grows while the scripts are read.
         let mut executables = vec![bin.to_owned()];
         let mut places = Vec::new();
         let mut next = 0;
@@ -139,6 +143,7 @@ impl Installation {
             .collect()
     }
 
+    /// The files that an upgrade of Kong replaces.
     fn files(&self) -> impl Iterator<Item = PathBuf> {
         let modules = self
             .trees

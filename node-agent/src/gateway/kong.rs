@@ -115,15 +115,22 @@ pub struct Kong {
     /// Recognizes kctl's entries in `lua_package_path`.
     managed_path: ManagedLuaPath,
     identity: IdentityCache,
+    /// Where the links to kong.conf and to the declarative file lead.
     targets: KnownTargets,
+    /// The `KONG_*` variables that Kong's commands need to render the running settings.
     environment_cache: EnvironmentCache,
     state_file: AdapterStateFile,
+    /// The cached result of `kong version`.
     version_answer: Mutex<Option<dialect::VersionAnswer>>,
+
+    // What is known about the entities on data planes, in files and in memory.
     detach_watches: detach::DetachWatches,
     declared_names_cache: Mutex<Option<declare::CachedNames>>,
     posted_cache: memory_only::PostedCache,
     config_cache: ConfigCache,
+
     working_dir_cache: working_directory::WorkingDirCache,
+    /// The positions in Kong's logs, and the figures from its APIs, for traffic samples.
     sampler: Mutex<traffic::Sampler>,
     gauges: Mutex<gauges::Readings>,
     /// When Kong last said that it is ready, unless it was reloaded since.
@@ -136,9 +143,11 @@ pub struct Kong {
     start_obstacle: Mutex<Option<Failure>>,
     /// What the last preflight could not check.
     skipped_checks: Mutex<Option<Failure>>,
+    /// The configured values for which the latest releases have no field, to report to users.
     dropped_values: Mutex<Vec<DroppedValues>>,
     server_outages: servers::OutageCache,
     server_groups: Mutex<ServerGroups>,
+    /// Whether another version of Kong was installed while this one runs.
     upgrade: Mutex<upgrade::UpgradeWatch>,
     /// The last change was the first on this node, and Kong's start command was not visible.
     start_unseen: AtomicBool,
@@ -153,6 +162,7 @@ impl Kong {
         Self::with_limits(config, Limits::default())
     }
 
+    /// Creates the adapter, and deletes the temporary files that a killed agent has left.
     pub fn with_limits(config: KongConfig, limits: Limits) -> Self {
         scratch::remove_leftovers(&config.prefix);
         file::remove_leftover(&config.conf);
@@ -206,6 +216,7 @@ impl Kong {
         self.working_dir_cache.of(self.prefix())
     }
 
+    /// Reads kong.conf, and checks that no other user has redirected its path.
     fn read_conf(&self) -> Result<ConfFile, Failure> {
         let path = &self.config.conf;
         let grammar = self.dialect().grammar;
@@ -217,6 +228,7 @@ impl Kong {
             ConfFile::read
         };
         let file = read(path, grammar)?;
+
         if let Some(place) = file.place() {
             self.targets
                 .accept(path, place)
@@ -241,6 +253,7 @@ impl Kong {
         }
     }
 
+    /// The user and the variables of Kong's master.
     pub fn identity(&self) -> Arc<Identity> {
         self.identity
             .of(&self.config, ProcessTree::of(self.prefix()).as_ref())
@@ -274,19 +287,20 @@ impl Kong {
         let user = cli.identity.rights.user;
         if agent_user != 0 && agent_user != user {
             let message = format!(
-                "the Kong in {} belongs to user {user}, and the agent runs as {agent_user}; run the agent as that user or as root",
+                "the Kong in {} belongs to user {user}, and the agent runs as {agent_user}; \
+                 run the agent as that user or as root",
                 self.prefix().display()
             );
             return Err(Failure::new(Code::WRONG_USER, message));
         }
         cli.check_can_read(&self.config.conf)?;
+
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
         let template = self.find_template(tree);
-        let node = Some(self.prefix().to_owned());
         Ok(Cli {
             open_files,
             template,
-            node_prefix: node,
+            node_prefix: Some(self.prefix().to_owned()),
             ..cli
         })
     }
@@ -343,7 +357,8 @@ impl Kong {
         {
             let version = dialect.version;
             let message = format!(
-                "Kong {version} cannot pass `{setting}` from kong.conf to nginx; Kong 0.15 and later can"
+                "Kong {version} cannot pass `{setting}` from kong.conf to nginx; \
+                 Kong 0.15 and later can"
             );
             return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
         }
@@ -373,7 +388,8 @@ impl Kong {
         settings
     }
 
-    /// Passes an outcome on; see [`supervised::wait_if_stopping`].
+    /// Returns `outcome`, but not while Kong's container shuts down. The agent must not report a
+    /// failure that the shutdown caused; see [`supervised::wait_if_stopping`].
     async fn unless_stopping<T, E>(&self, outcome: Result<T, E>) -> Result<T, E> {
         supervised::wait_if_stopping(self.prefix(), outcome.is_err()).await;
         outcome

@@ -1,5 +1,6 @@
-//! A temporary prefix to render a configuration, to test a list of plugins or to start a Kong for a
-//! moment.
+//! A *scratch prefix*: a temporary directory that Kong's commands get in place of the node's real
+//! prefix. The agent uses one to render a configuration, to test a list of plugins or to start a
+//! Kong for a moment, without touching the running Kong.
 //!
 //! Its path is short, because Kong creates unix sockets in it. Only the users of Kong's master and
 //! workers can enter it. Dropping it deletes it and ends every process in it.
@@ -161,6 +162,7 @@ impl Scratch {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
+        // Redirect an absolute LMDB path. A relative one is inside the scratch prefix anyway.
         let variable = effective::variable(LMDB_PATH_KEY);
         let node_lmdb = environment
             .get(&variable)
@@ -195,6 +197,7 @@ impl Scratch {
         Ok(output)
     }
 
+    /// Replaces `from` by `to` in the files that Kong has rendered here.
     #[expect(clippy::disallowed_methods, reason = "it runs with Kong's rights")]
     fn replace_rendered(&self, from: &str, to: &str) -> io::Result<()> {
         for entry in fs::read_dir(self.prefix()).into_iter().flatten().flatten() {
@@ -244,28 +247,37 @@ pub fn remove_leftovers(prefix: &Path) {
         fs::metadata(prefix).ok().map(|metadata| metadata.uid()),
         master,
     ];
+
     let entries = fs::read_dir(std::env::temp_dir())
         .into_iter()
         .flatten()
         .flatten();
-    for entry in entries.filter(|entry| {
-        entry
+    for entry in entries {
+        if !entry
             .file_name()
             .to_string_lossy()
             .starts_with(&name_prefix)
-    }) {
-        if !fs::symlink_metadata(entry.path())
-            .is_ok_and(|metadata| metadata.is_dir() && owners.contains(&Some(metadata.uid())))
         {
             continue;
         }
+        let is_own_directory = fs::symlink_metadata(entry.path())
+            .is_ok_and(|metadata| metadata.is_dir() && owners.contains(&Some(metadata.uid())));
+        if !is_own_directory {
+            continue;
+        }
+
         kill_all(&entry.path().join(PREFIX_DIR));
         if let Err(error) = fs::remove_dir_all(entry.path()) {
-            tracing::warn!(%error, path = %entry.path().display(), "cannot delete a scratch prefix");
+            tracing::warn!(
+                %error,
+                path = %entry.path().display(),
+                "cannot delete a scratch prefix"
+            );
         }
     }
 }
 
+/// Kills the Kong that runs in the scratch prefix `prefix`, with all its children.
 fn kill_all(prefix: &Path) {
     // nginx writes the pid file; without one, nothing was ever started there. A link could lead to
     // the real prefix.

@@ -21,6 +21,7 @@ struct Token {
     end: usize,
 }
 
+/// Splits the value of `entry` at its commas.
 fn tokenize(conf: &KongConf, entry: &Entry) -> Vec<Token> {
     let joined = entry.line.joined(&conf.text);
     let mut tokens = Vec::new();
@@ -61,6 +62,7 @@ fn is_blank(tokens: &[Token]) -> bool {
     matches!(tokens, [only] if only.name.is_empty())
 }
 
+/// The names that Kong takes from the list `key`, or from its default if the file has no such line.
 pub(super) fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, Failure> {
     if !conf.is_plain_text(key) {
         return Err(unmanaged(key));
@@ -97,6 +99,7 @@ pub(super) fn expected_plugins(
     change: &ConfChange,
 ) -> Result<BTreeSet<String>, Failure> {
     if change.add.is_empty() && change.remove.is_empty() {
+        // An edit of other settings must work even if the list cannot be read.
         return Ok(conf.plugins().unwrap_or_default().into_iter().collect());
     }
     let mut names: BTreeSet<String> = conf.plugins()?.into_iter().collect();
@@ -153,6 +156,7 @@ pub(super) fn edit_key(
     };
 
     let tokens = tokenize(conf, entry);
+    // The indexes of the tokens that stay.
     let kept: Vec<usize> = (0..tokens.len())
         .filter(|i| !remove.contains(&tokens[*i].name))
         .collect();
@@ -183,6 +187,7 @@ pub(super) fn edit_key(
     let mut splices = conf.deletions(entry, cuts);
 
     if !add.is_empty() {
+        // A list other than `plugins` may be empty, and then needs a blank after its `=`.
         let separator = if key != PLUGINS && (kept.is_empty() || is_blank(&tokens)) {
             " "
         } else if kept.is_empty() {
@@ -223,6 +228,7 @@ fn add_missing_line(
     Ok(conf.with_line(key, value.as_bytes()))
 }
 
+/// The range from the `=` to the end of the value, without the `=` itself.
 fn after_equals_sign(conf: &KongConf, entry: &Entry) -> Range<usize> {
     let joined = entry.line.joined(&conf.text);
     let equals = joined.iter().position(|byte| *byte == b'=');
@@ -255,7 +261,8 @@ fn check_plugins_edit(
 ) -> Result<(), Failure> {
     let begins_with_off = tokens.first().is_some_and(|token| token.name == "off");
     if !add.is_empty() && begins_with_off {
-        let message = "`plugins` begins with `off`, so Kong loads no plugins; remove `off` first if you want to add some";
+        let message = "`plugins` begins with `off`, so Kong loads no plugins; \
+            remove `off` first if you want to add some";
         return Err(Failure::new(Code::PLUGINS_OFF, message));
     }
     if !add.is_empty() && is_blank(tokens) {
@@ -266,7 +273,8 @@ fn check_plugins_edit(
 
     let would_begin_with_off = kept.first().is_some_and(|i| tokens[*i].name == "off");
     if would_begin_with_off && !begins_with_off {
-        let message = "without the name before it, `off` would switch all plugins off; remove `off` from `plugins` first";
+        let message = "without the name before it, `off` would switch all plugins off; \
+            remove `off` from `plugins` first";
         return Err(Failure::new(Code::PLUGINS_OFF, message));
     }
     if kept.is_empty() && add.is_empty() {
@@ -276,6 +284,7 @@ fn check_plugins_edit(
 }
 
 fn would_be_empty() -> Failure {
-    let message = "`plugins` would be empty, and Kong would load its bundled plugins; write the plugins that it should load, or `off`";
+    let message = "`plugins` would be empty, and Kong would load its bundled plugins; \
+        write the plugins that it should load, or `off`";
     Failure::new(Code::PLUGINS_WOULD_BE_EMPTY, message)
 }

@@ -1,8 +1,17 @@
 //! Parses kong.conf as Kong's own reader (Penlight's `config.read`, `smart = false`) does. Keeps
 //! the place of every byte, so that an edit changes exactly the bytes that it should.
 //!
-//! A line that ends with `\` continues in the next one. Positions are either in the file, or in
-//! such a *joined* line.
+//! [`parse`] first groups the file into logical [`Line`]s, and then reads each one as a section
+//! header or as an [`Entry`], `key = value`. A line that ends with `\` continues in the next one:
+//!
+//! ```text
+//! plugins = bundled,\     first piece
+//! # a comment             skipped
+//! my-auth                 second piece
+//! ```
+//!
+//! These *pieces* form the *joined* line `plugins = bundled,my-auth`. Editors compute positions in
+//! the joined line, and [`Line`] maps them back to positions in the file.
 //!
 //! A simpler parser would get these rules wrong:
 //!
@@ -20,7 +29,7 @@ use kctl_shared::spec::Failure;
 
 use super::Comments;
 
-/// Kong passes this to Penlight as the delimiter of lists.
+/// Kong passes this to Penlight as the delimiter of lists, so a value with it becomes a list.
 const LIST_DELIMITER: &[u8] = b"_blank_";
 /// A longer number may lose digits as a number of Lua.
 const MAX_EXACT_DIGITS: usize = 15;
@@ -43,10 +52,15 @@ pub(super) fn trim(bytes: &[u8]) -> Range<usize> {
     start..end
 }
 
+/// `bytes` without the whitespace around it.
+fn trimmed(bytes: &[u8]) -> &[u8] {
+    &bytes[trim(bytes)]
+}
+
 /// One line as the reader sees it, possibly joined from several lines of the file.
 #[derive(Clone, Debug)]
 pub(super) struct Line {
-    /// Where its bytes stand in the file, in order.
+    /// The range of each piece in the file, without its `\` and newline.
     pieces: Vec<Range<usize>>,
     /// From the first byte of its first line to after the newline of its last one.
     pub span: Range<usize>,
@@ -55,6 +69,7 @@ pub(super) struct Line {
 }
 
 impl Line {
+    /// Concatenates the pieces. `text` is the whole file.
     pub fn joined(&self, text: &[u8]) -> Vec<u8> {
         self.pieces
             .iter()
@@ -63,8 +78,8 @@ impl Line {
             .collect()
     }
 
-    /// Place in the file of the `index`th joined byte; one past the last is the end of the last
-    /// piece.
+    /// Maps a position in the joined line to one in the file. The end of the joined line maps to
+    /// the end of the last piece.
     pub fn file_position(&self, mut index: usize) -> usize {
         for piece in &self.pieces {
             if index < piece.len() {
@@ -77,12 +92,16 @@ impl Line {
             .map_or(self.span.start, |piece| piece.end)
     }
 
-    /// File ranges that hold the joined bytes `range`. Breaks between lines inside it are included
-    /// when nothing but the break is lost with them.
+    /// Maps a range of the joined line to the ranges of the file that must go to delete it.
+    ///
+    /// A `\` and newline inside the range go too. But if a comment or a blank line stands between
+    /// two pieces, their ranges stay separate, so that it survives.
     pub fn file_ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
+        // Where the current piece begins in the joined line.
         let mut piece_start = 0;
         for piece in &self.pieces {
+            // The part of `range` that is in this piece.
             let from = range.start.max(piece_start);
             let to = range.end.min(piece_start + piece.len());
             if from < to {
@@ -100,7 +119,7 @@ impl Line {
     }
 }
 
-/// `\`, whitespace and exactly one newline.
+/// Whether the text between two pieces is only `\`, whitespace and exactly one newline.
 fn is_continuation_break(between: &[u8]) -> bool {
     let Some(rest) = between.strip_prefix(b"\\") else {
         return between.is_empty();
@@ -108,21 +127,24 @@ fn is_continuation_break(between: &[u8]) -> bool {
     rest.iter().all(|b| is_space(*b)) && rest.iter().filter(|b| **b == b'\n').count() == 1
 }
 
-/// All lines, and where an unfinished continuation at the end of the file begins.
+/// Groups the file into logical lines, without comments and blank lines. Also returns where an
+/// unfinished continuation at the end of the file begins, if there is one.
 pub(super) fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
     let mut lines = Vec::new();
-    let mut pending: Option<Line> = None;
+    let mut unfinished: Option<Line> = None;
     let mut end = 0;
     for (number, raw) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
         let start = end;
         end += raw.len();
         let physical = raw.strip_suffix(b"\n").unwrap_or(raw);
         let content = trim(physical);
-        if content.is_empty() || matches!(physical[content.start], b';' | b'#') {
+        let is_blank_or_comment =
+            content.is_empty() || matches!(physical[content.start], b';' | b'#');
+        if is_blank_or_comment {
             continue;
         }
 
-        let mut line = pending.take().unwrap_or(Line {
+        let mut line = unfinished.take().unwrap_or(Line {
             pieces: Vec::new(),
             span: start..start,
             numbers: number..number,
@@ -131,13 +153,13 @@ pub(super) fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
         line.numbers.end = number + 1;
         if let Some(before_backslash) = physical[..content.end].strip_suffix(b"\\") {
             line.pieces.push(start..start + before_backslash.len());
-            pending = Some(line);
+            unfinished = Some(line);
         } else {
             line.pieces.push(start..start + physical.len());
             lines.push(line);
         }
     }
-    (lines, pending.map(|line| line.span.start))
+    (lines, unfinished.map(|line| line.span.start))
 }
 
 /// A `key = value` line at the top level.
@@ -146,7 +168,7 @@ pub(super) struct Entry {
     pub key: String,
     /// As Kong reads it, escapes resolved.
     pub value: Vec<u8>,
-    /// The value as written, in joined bytes: without surrounding blanks and trailing comment.
+    /// The range of the value in the joined line, without blanks around it and without a comment.
     pub raw: Range<usize>,
     pub line: Line,
     /// Kong reads something other than the written text (a number, a list, half a name before a
@@ -163,8 +185,9 @@ pub(super) struct ParsedConf {
     pub insert_before: Option<usize>,
 }
 
+/// Parses a whole file. `comments` is this Kong's rule for a `#` after a value.
 pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failure> {
-    let (lines, dangling) = lines(text);
+    let (lines, unfinished_at) = lines(text);
     let mut parsed = ParsedConf {
         entries: Vec::new(),
         sections: Vec::new(),
@@ -188,18 +211,20 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
             parsed.entries.push(entry);
         }
     }
-    parsed.insert_before = parsed.insert_before.or(dangling);
+
+    // A new line must come before the first section, and must not complete a continuation.
+    parsed.insert_before = parsed.insert_before.or(unfinished_at);
     Ok(parsed)
 }
 
-/// Where to insert a line for `key` if the file has the key only as a comment: after that comment
-/// and the indented ones that explain it. `None` inside a continued line, and where keys no longer
-/// count.
+/// Finds the place for a new line below `#key = …` and the indented comments that explain it, as in
+/// Kong's default file. Returns `None` if there is no such comment, or if that place is inside a
+/// continued line or a section.
 pub(super) fn after_comment(text: &[u8], key: &str) -> Option<usize> {
     let at = end_of_documentation(text, key)?;
-    let (lines, dangling) = lines(text);
+    let (lines, unfinished_at) = lines(text);
     let mut earlier_lines = lines.iter().filter(|line| line.span.start < at);
-    let is_in_continuation = dangling.is_some_and(|start| start < at)
+    let is_in_continuation = unfinished_at.is_some_and(|start| start < at)
         || earlier_lines.clone().any(|line| at < line.span.end);
     let is_in_section = earlier_lines.any(|line| line.joined(text).starts_with(b"["));
     (!is_in_continuation && !is_in_section).then_some(at)
@@ -221,19 +246,18 @@ fn end_of_documentation(text: &[u8], key: &str) -> Option<usize> {
     end.filter(|end| text[..*end].ends_with(b"\n"))
 }
 
-/// `#key = …`
+/// Whether `line` is `#key = …`.
 fn is_commented_setting(line: &[u8], key: &str) -> bool {
-    let line = &line[trim(line)];
-    let Some(rest) = line.strip_prefix(b"#") else {
+    let Some(comment) = trimmed(line).strip_prefix(b"#") else {
         return false;
     };
-    let rest = &rest[trim(rest)];
-    rest.strip_prefix(key.as_bytes())
-        .is_some_and(|rest| rest[trim(rest)].starts_with(b"="))
+    trimmed(comment)
+        .strip_prefix(key.as_bytes())
+        .is_some_and(|after_key| trimmed(after_key).starts_with(b"="))
 }
 
 fn is_indented_comment(line: &[u8]) -> bool {
-    line.first().is_some_and(|b| matches!(b, b' ' | b'\t')) && line[trim(line)].starts_with(b"#")
+    matches!(line.first(), Some(b' ' | b'\t')) && trimmed(line).starts_with(b"#")
 }
 
 /// The text in the first pair of brackets that is not empty.
@@ -243,15 +267,15 @@ fn section_name(joined: &[u8]) -> Option<String> {
         let start = from + open + 1;
         let len = joined[start..].iter().position(|b| *b == b']')?;
         if len > 0 {
-            return Some(identifier(&joined[start..start + len]));
+            return Some(normalize_key(&joined[start..start + len]));
         }
         from = start;
     }
     None
 }
 
-/// Anything but a letter or digit becomes `_`.
-fn identifier(bytes: &[u8]) -> String {
+/// Normalizes a key or a section's name as Penlight does: all but letters and digits become `_`.
+fn normalize_key(bytes: &[u8]) -> String {
     bytes
         .iter()
         .map(|b| {
@@ -264,16 +288,20 @@ fn identifier(bytes: &[u8]) -> String {
         .collect()
 }
 
+/// Parses `key = value # comment`; `None` for a line without `=`, which Kong ignores.
 fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
     let equals = joined.iter().position(|b| *b == b'=')?;
-    let key = identifier(&joined[..equals][trim(&joined[..equals])]);
+    let key = normalize_key(trimmed(&joined[..equals]));
 
     let value_start = equals + 1;
-    let trimmed = trim(&joined[value_start..]);
-    let mut raw = value_start + trimmed.start..value_start + trimmed.end;
+    let content = trim(&joined[value_start..]);
+    let mut raw = value_start + content.start..value_start + content.end;
     let with_comment = &joined[raw.clone()];
-    let is_transformed = is_transformed(with_comment) || is_comment_misread(with_comment, comments);
+    let is_transformed = has_list_delimiter(with_comment)
+        || may_change_as_number(with_comment)
+        || is_comment_misread(with_comment, comments);
 
+    // Cut off the comment, and the blanks before it.
     if let Some(comment) = comment_start(with_comment, comments) {
         raw.end = raw.start + comment;
         while raw.end > raw.start && is_space(joined[raw.end - 1]) {
@@ -281,11 +309,13 @@ fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
         }
     }
     if raw.is_empty() {
+        // An empty value is located right after the `=`.
         raw = value_start..value_start;
     }
 
     let value = match comments {
         Comments::Unescaped | Comments::WithCharacterBefore => unescape(&joined[raw.clone()]),
+        // These versions have no escape for `#`.
         Comments::First | Comments::FirstButNotInLists => joined[raw.clone()].to_vec(),
     };
     Some(Entry {
@@ -297,11 +327,12 @@ fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
     })
 }
 
-/// Where the value ends.
+/// The position at which Kong takes the rest of `value` for a comment.
 pub(super) fn comment_start(value: &[u8], comments: Comments) -> Option<usize> {
     let hashes = || (0..value.len()).filter(|i| value[*i] == b'#');
     match comments {
         Comments::Unescaped => hashes().find(|i| *i == 0 || value[i - 1] != b'\\'),
+        // Kong 0.10.4 to 3.1 also drop the character before the `#`.
         Comments::WithCharacterBefore => hashes()
             .find(|i| *i > 0 && value[i - 1] != b'\\')
             .map(|i| i - 1),
@@ -316,17 +347,20 @@ fn is_comment_misread(value: &[u8], comments: Comments) -> bool {
     let Some(hash) = value.iter().position(|b| *b == b'#') else {
         return false;
     };
+    let is_escaped = hash > 0 && value[hash - 1] == b'\\';
+
     match comments {
         Comments::Unescaped => false,
+        // `# note` becomes a value, and `ab#c` becomes `a`.
         Comments::WithCharacterBefore => {
             let loses_character =
                 comment_start(value, comments).is_some_and(|i| !is_space(value[i]));
             hash == 0 || loses_character
         }
-        Comments::First => hash > 0 && value[hash - 1] == b'\\',
-        Comments::FirstButNotInLists => {
-            value.contains(&b',') || (hash > 0 && value[hash - 1] == b'\\')
-        }
+        // `a\#b` ends at its `#`.
+        Comments::First => is_escaped,
+        // In addition, `a,b # note` keeps its comment.
+        Comments::FirstButNotInLists => value.contains(&b',') || is_escaped,
     }
 }
 
@@ -346,6 +380,7 @@ pub(super) fn unescape(raw: &[u8]) -> Vec<u8> {
     value
 }
 
+/// Writes each `#` as `\#`, so that it begins no comment.
 pub(super) fn escape(value: &[u8]) -> Vec<u8> {
     let mut raw = Vec::with_capacity(value.len());
     for byte in value {
@@ -357,15 +392,15 @@ pub(super) fn escape(value: &[u8]) -> Vec<u8> {
     raw
 }
 
-/// Whether Kong may turn the value into something else: it looks like a number in one of Lua's
-/// notations, and not like a plain one. `true` when in doubt.
-fn is_transformed(value: &[u8]) -> bool {
-    if value
+fn has_list_delimiter(value: &[u8]) -> bool {
+    value
         .windows(LIST_DELIMITER.len())
         .any(|window| window == LIST_DELIMITER)
-    {
-        return true;
-    }
+}
+
+/// Whether Penlight may read the value as a number that is spelled differently afterwards, such as
+/// `1e3`, `0x10`, `007` or `5 kB`. A plain `42` stays the same. Returns `true` when in doubt.
+fn may_change_as_number(value: &[u8]) -> bool {
     let number = value.strip_suffix(b" kB").unwrap_or(value);
     let is_plain_integer = number.len() <= MAX_EXACT_DIGITS
         && (number == b"0"

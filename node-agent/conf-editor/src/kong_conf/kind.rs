@@ -39,7 +39,8 @@ impl WrongFileKind {
             Self::Nginx => Failure::new(
                 Code::CONF_IS_NGINX,
                 format!(
-                    "{path} is an nginx configuration, which Kong writes itself; name the kong.conf that Kong is started with"
+                    "{path} is an nginx configuration, which Kong writes itself; \
+                     name the kong.conf that Kong is started with"
                 ),
             ),
         }
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn utf_16_is_known_with_and_without_a_mark() {
-        let text = "# Einstellungen für Kong\r\nplugins = bundled,audit\r\n# настройки базы данных\r\ndatabase = off";
+        let text = "# Einstellungen für Kong\r\nplugins = bundled,audit\r\n\
+            # настройки базы данных\r\ndatabase = off";
         for (text, encoding) in [
             (little_endian(&format!("\u{feff}{text}")), "UTF-16"),
             (big_endian(&format!("\u{feff}{text}")), "UTF-16"),
@@ -145,12 +147,16 @@ mod tests {
     #[test]
     fn nginx_is_told_from_settings() {
         for text in [
-            "pid pids/nginx.pid;\nerror_log logs/error.log notice;\nevents {\n  worker_connections 1024;\n}\n",
+            "pid pids/nginx.pid;\nerror_log logs/error.log notice;\n\
+             events {\n  worker_connections 1024;\n}\n",
             "lua_shared_dict audit 1m;",
-            "charset UTF-8;\nserver_tokens off;\n\ninit_by_lua_block {\n  Kong = require 'kong'\n  a = { 1 }\n  b = 2\n}\n",
-            "> if proxy_access_log_enabled then\naccess_log ${{PROXY_ACCESS_LOG}};\n> end\n$(el.name) $(el.value);\n",
+            "charset UTF-8;\nserver_tokens off;\n\n\
+             init_by_lua_block {\n  Kong = require 'kong'\n  a = { 1 }\n  b = 2\n}\n",
+            "> if proxy_access_log_enabled then\naccess_log ${{PROXY_ACCESS_LOG}};\n> end\n\
+             $(el.name) $(el.value);\n",
             "http\n{\n  include 'nginx-kong.conf';\n}\n",
-            "upstream backend {\n  server 127.0.0.1:9000;\n}\nlocation = /status {\n  return 200;\n}\n",
+            "upstream backend {\n  server 127.0.0.1:9000;\n}\n\
+             location = /status {\n  return 200;\n}\n",
         ] {
             assert_eq!(
                 WrongFileKind::of(text.as_bytes()),

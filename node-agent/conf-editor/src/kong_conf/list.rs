@@ -1,4 +1,8 @@
 //! Finds lists of plugins that Kong does not read as they were meant.
+//!
+//! Kong only splits one line at its commas. So `plugins = "bundled,a"` names a plugin `"bundled`,
+//! and a list that goes on in the next line without a `\` loses that line. The error for such a
+//! list shows the corrected line.
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
@@ -30,6 +34,7 @@ impl KongConf {
             .find_map(|key| self.find_misreading(key))
     }
 
+    /// As [`Self::misread_list`], for the list `key`.
     pub(super) fn find_misreading(&self, key: &'static str) -> Option<MisreadList> {
         if !self.is_plain_text(key) {
             return None;
@@ -40,6 +45,7 @@ impl KongConf {
 
         let wrong_name = match find_wrong_name(&value) {
             Some(name) => Some(name.to_owned()),
+            // The names in the first line are right, but Kong loses the lines below it.
             None if !lost_text.is_empty() => None,
             // An extra comma makes Kong look for a plugin without a name.
             None if key == PLUGINS && has_extra_comma(&value) => Some(String::new()),
@@ -73,6 +79,7 @@ impl KongConf {
             .filter(|line| line.span.start >= entry.line.span.end)
         {
             let text = line.joined(&self.text);
+            // A section or another setting ends the list.
             if text.starts_with(b"[") || text.iter().any(|b| matches!(b, b'=' | b':')) {
                 break;
             }
@@ -123,13 +130,15 @@ impl MisreadList {
         match &self.wrong_name {
             Some(name) if self.code() == Code::PLUGINS_QUOTED => {
                 format!(
-                    "Kong reads the quotation marks in `{key}` (line {line}) as part of the names: {}",
+                    "Kong reads the quotation marks in `{key}` (line {line}) as part of the \
+                     names: {}",
                     quote_name(name)
                 )
             }
             Some(name) if name.is_empty() => {
                 format!(
-                    "`{key}` (line {line}) has an extra comma, so Kong looks for a plugin without a name"
+                    "`{key}` (line {line}) has an extra comma, so Kong looks for a plugin \
+                     without a name"
                 )
             }
             Some(name) => format!(
@@ -137,7 +146,8 @@ impl MisreadList {
                 quote_name(name)
             ),
             None => format!(
-                "`{key}` (line {line}) continues in the next line, which Kong does not read as part of it"
+                "`{key}` (line {line}) continues in the next line, which Kong does not read as \
+                 part of it"
             ),
         }
     }
@@ -175,6 +185,7 @@ mod tests {
 
     #[test]
     fn misread_lists_come_with_the_corrected_line() {
+        // Each case has the file, the error's code, the corrected list and the lines it replaces.
         for (text, code, line, lines) in [
             (
                 "plugins = \"bundled,my-auth\"",

@@ -1,6 +1,7 @@
 //! Recognizes and edits kctl's two entries at the head of `lua_package_path`.
 //!
 //! They point into the link directory: `LUA_DIR/gen/N/?.lua;LUA_DIR/gen/N/?/init.lua;`.
+//! Each change of plugins gets a new number `N`. The user's entries behind them stay as they are.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -80,7 +81,9 @@ impl ManagedLuaPath {
     pub fn entries(&self, link_dir: &Path) -> Result<String, Failure> {
         if !self.is_link_dir(link_dir) || !is_usable_lua_dir(link_dir) {
             let message = format!(
-                "{} cannot be used in `lua_package_path`; choose a Lua directory whose path has only letters, digits, `-`, `_`, `.` and `/`",
+                "{} cannot be used in `lua_package_path`; \
+                 choose a Lua directory whose path has only letters, digits, `-`, `_`, `.` and \
+                 `/`",
                 link_dir.display()
             );
             return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
@@ -107,6 +110,7 @@ pub(super) fn edit(
         if new_entries.is_empty() {
             return Ok(conf.text.clone());
         }
+        // A new line replaces Kong's default path, so it must repeat that.
         return Ok(conf.with_line(
             KEY,
             &[&new_entries, conf.style.lua_path.as_bytes()].concat(),
@@ -148,8 +152,9 @@ pub(super) fn edit(
     Ok(conf.spliced(splices))
 }
 
-/// Ranges of our entries in the joined line, each with the semicolon after it (before it, for one
-/// at the very end). Adjacent ranges are merged.
+/// Finds kctl's entries in the value `raw`, which begins at `offset` of its line. Returns their
+/// ranges in that line, each with the semicolon after it (before it, for one at the very end).
+/// Adjacent ranges are merged.
 fn find_managed_ranges(
     raw: &[u8],
     offset: usize,

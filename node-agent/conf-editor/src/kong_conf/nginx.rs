@@ -2,7 +2,12 @@
 //!
 //! Only the last line of a key counts. So our line stands below the user's, repeats its value and
 //! adds to it. The user's line never changes, and ours can be deleted as a whole. A mark identifies
-//! each line of ours.
+//! each line of ours:
+//!
+//! ```text
+//! nginx_http_lua_shared_dict = mine 1m
+//! nginx_http_lua_shared_dict = mine 1m; lua_shared_dict cache 5m # added by kctl
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +65,7 @@ fn relevant_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
 
 /// Whether `entry` is a line for nginx that kctl has added.
 pub(super) fn is_own(conf: &KongConf, entry: &Entry) -> bool {
+    // With any value, only a key like `nginx_<block>_<directive>` yields a setting.
     let is_nginx_key = !split_settings(&entry.key, "x").is_empty();
     is_nginx_key && conf.is_marked(entry)
 }
@@ -175,6 +181,7 @@ fn set_own_line(
         value.push_str(&setting.value);
     }
 
+    // Nothing is to do if our only line is in effect and has this value.
     if let [own_line] = own_lines(conf, key)[..]
         && conf
             .entry(key)

@@ -208,7 +208,8 @@ mod tests {
             "a = 1\nb = 2",
             "# a = 1\na = 2",
             "a = 1\n[s]\na = 2",
-            "nginx_http_lua_shared_dict = a 1m\nnginx_http_lua_shared_dict = a 1m; lua_shared_dict b 1m # added by kctl",
+            "nginx_http_lua_shared_dict = a 1m\nnginx_http_lua_shared_dict = a 1m; \
+             lua_shared_dict b 1m # added by kctl",
         ] {
             assert_eq!(
                 KongConf::parse(text.as_bytes()).unwrap().duplicate_keys(),

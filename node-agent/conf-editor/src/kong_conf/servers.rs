@@ -41,10 +41,12 @@ pub fn name(plugin: &str) -> String {
     format!("{OWN_PREFIX}{}", plugin.replace('-', "_").to_lowercase())
 }
 
+/// Whether `server` is the name of one of kctl's servers.
 pub fn is_own(server: &str) -> bool {
     server.starts_with(OWN_PREFIX)
 }
 
+/// Whether `key` is a setting of one of kctl's servers.
 pub fn is_own_key(key: &str) -> bool {
     key.strip_prefix("pluginserver_").is_some_and(is_own)
 }
@@ -88,22 +90,21 @@ impl KongConf {
         self.to_map().into_iter().filter_map(replaced).collect()
     }
 
-    /// The user's server that runs `plugin`. go-pdk names the socket after the plugin, and Kong's
-    /// default after the server.
+    /// The user's server that runs `plugin`.
     fn users_server(&self, plugin: &str) -> Option<String> {
-        let runs_it = |server: &String| {
-            let socket = self
-                .get(&key(server, "socket"))
-                .unwrap_or_else(|| format!("{server}.socket"));
-            socket
-                .rsplit('/')
-                .next()
-                .and_then(|file| file.strip_suffix(".socket"))
-                == Some(plugin)
-        };
         self.servers()
             .into_iter()
-            .find(|server| !is_own(server) && runs_it(server))
+            .find(|server| !is_own(server) && self.runs_plugin(server, plugin))
+    }
+
+    /// Whether the server's socket is `PLUGIN.socket`. go-pdk names the socket after the plugin,
+    /// and Kong's default after the server.
+    fn runs_plugin(&self, server: &str, plugin: &str) -> bool {
+        let socket = self
+            .get(&key(server, "socket"))
+            .unwrap_or_else(|| format!("{server}.socket"));
+        let file_name = socket.rsplit('/').next().unwrap_or_default();
+        file_name.strip_suffix(".socket") == Some(plugin)
     }
 
     fn without_keys(mut self, is_dropped: impl Fn(&str) -> bool) -> Result<Self, Failure> {
@@ -136,10 +137,12 @@ pub(super) fn edit(
         .collect();
     let names: BTreeSet<String> = wanted.keys().map(|plugin| name(plugin)).collect();
     if names.len() < wanted.len() {
-        let message = "two plugins in Go differ only in letter case, or in `-` and `_`; give one another name with --name";
+        let message = "two plugins in Go differ only in letter case, or in `-` and `_`; \
+            give one another name with --name";
         return Err(Failure::new(Code::CONF_EDIT_UNSAFE, message));
     }
 
+    // Compute the new list and lines.
     let user_servers = UserServers::classify(&conf, wanted, change);
     let mut new_list = old_list.clone();
     new_list.retain(|server| !is_own(server) && !user_servers.is_replaced(server));

@@ -2,6 +2,8 @@
 //!
 //! kctl puts a comment, the [`MARK`], behind a key that it adds, or behind the items that it adds
 //! to an empty key. So removing the last name can restore the original text.
+//!
+//! A *block list* has one `- name` per line, and a *flow list* is `[a, b]`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -43,15 +45,12 @@ pub fn edit(
             indent,
             marked,
         } => {
-            let kept: Vec<&Item> = items
-                .iter()
-                .filter(|item| !remove.contains(&item.name))
-                .collect();
-            if kept.is_empty() && add.is_empty() {
+            let keeps_nothing = items.iter().all(|item| remove.contains(&item.name));
+            if keeps_nothing && add.is_empty() {
                 return clear_block_list(text, key, key_line, items, *marked);
             }
 
-            let last = items.last().map_or(key_line.end, |item| item.line.end);
+            let list_end = items.last().map_or(key_line.end, |item| item.line.end);
             // If kctl added all names to an empty list, mark the new ones too. Removing the last
             // one then restores the list.
             let all_added_by_kctl = items.iter().all(|item| is_marked(text, item)) && !*marked;
@@ -64,8 +63,9 @@ pub fn edit(
                 .iter()
                 .map(|name| format!("{indent}- {}{mark}", quote_if_needed(name)))
                 .collect();
+
             // Insert first: that is behind all items, so their ranges stay valid.
-            let extended = insert_lines(text, last, &lines, newline);
+            let extended = insert_lines(text, list_end, &lines, newline);
             remove_ranges(
                 &extended,
                 items
@@ -111,21 +111,9 @@ fn edit_flow_list(
     add: &[&str],
     remove: &BTreeSet<String>,
 ) -> String {
-    let kept: Vec<usize> = (0..items.len())
-        .filter(|i| !remove.contains(&items[*i].name))
-        .collect();
-    let mut cuts: Vec<Range<usize>> = Vec::new();
-    for i in (0..items.len()).filter(|i| !kept.contains(i)) {
-        // Cut the comma before the item, or the one after it if no earlier item stays.
-        cuts.push(if kept.iter().any(|k| *k < i) {
-            items[i - 1].at.end..items[i].at.end
-        } else {
-            items[i].at.start
-                ..items
-                    .get(i + 1)
-                    .map_or(items[i].at.end, |next| next.at.start)
-        });
-    }
+    let cuts = find_flow_cuts(items, remove);
+    let keeps_any = cuts.len() < items.len();
+
     let names = add
         .iter()
         .map(|name| quote_if_needed(name))
@@ -133,12 +121,32 @@ fn edit_flow_list(
         .join(", ");
     let (at, names) = match items.last() {
         _ if add.is_empty() => (inside.end, String::new()),
-        Some(last) if !kept.is_empty() => (last.at.end, format!(", {names}")),
+        Some(last) if keeps_any => (last.at.end, format!(", {names}")),
         Some(last) => (last.at.end, names),
         None => (inside.start, names),
     };
     let extended = format!("{}{names}{}", &text[..at], &text[at..]);
     remove_ranges(&extended, cuts.into_iter())
+}
+
+/// The range to delete for each removed item of a flow list. It includes the comma before the item,
+/// or the one after it if no earlier item stays.
+fn find_flow_cuts(items: &[Item], remove: &BTreeSet<String>) -> Vec<Range<usize>> {
+    let mut cuts = Vec::new();
+    let mut keeps_earlier = false;
+    for (index, item) in items.iter().enumerate() {
+        if !remove.contains(&item.name) {
+            keeps_earlier = true;
+        } else if keeps_earlier {
+            cuts.push(items[index - 1].at.end..item.at.end);
+        } else {
+            let end = items
+                .get(index + 1)
+                .map_or(item.at.end, |next| next.at.start);
+            cuts.push(item.at.start..end);
+        }
+    }
+    cuts
 }
 
 /// The text without `ranges`, which are in ascending order.

@@ -2,6 +2,8 @@
 //!
 //! This is no YAML parser. It knows comments, block scalars (`key: |`), block lists and one-line
 //! lists in brackets. [`check`] rejects the notations that would mislead it.
+//!
+//! The editor for the kong.yml of Kong before 0.9 calls [`find`] to locate the list of plugins.
 
 use std::ops::Range;
 
@@ -60,6 +62,7 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
+    /// Whether the line is `key:` at the top level, with or without a value.
     fn has_key(&self, key: &str) -> bool {
         let Some(rest) = self.text.strip_prefix(key) else {
             return false;
@@ -72,7 +75,7 @@ impl Line<'_> {
 fn split_lines(text: &str) -> Vec<Line<'_>> {
     let mut lines = Vec::new();
     let mut at = 0;
-    // Indentation that the lines of a block scalar are deeper than.
+    // Inside a block scalar: the indentation of its key. A line that is not deeper ends it.
     let mut scalar_indent: Option<usize> = None;
     for raw in text.split_inclusive('\n') {
         let line = raw.trim_end_matches('\n').trim_end_matches('\r');
@@ -95,18 +98,17 @@ fn split_lines(text: &str) -> Vec<Line<'_>> {
     lines
 }
 
-/// `key: |`, `- >-`, with comments.
+/// Whether a block scalar begins below this line, as after `key: |` or `- >-`.
 fn opens_scalar(line: &str) -> bool {
     let line = without_comment(line).trim_end();
     let Some(last) = line.rsplit([' ', '\t']).next() else {
         return false;
     };
     let mut chars = last.chars();
-    matches!(chars.next(), Some('|' | '>'))
-        && chars.all(|c| matches!(c, '+' | '-') || c.is_ascii_digit())
-        && line[..line.len() - last.len()]
-            .trim_end()
-            .ends_with([':', '-'])
+    let is_indicator = matches!(chars.next(), Some('|' | '>'))
+        && chars.all(|c| matches!(c, '+' | '-') || c.is_ascii_digit());
+    let before = line[..line.len() - last.len()].trim_end();
+    is_indicator && before.ends_with([':', '-'])
 }
 
 /// The line up to a `#` that begins a comment: at the beginning or after a blank, outside quotes.
@@ -115,7 +117,8 @@ fn without_comment(line: &str) -> &str {
     let mut previous = ' ';
     for (i, c) in line.char_indices() {
         match quote {
-            Some(q) if c == q && !(q == '"' && previous == '\\') => quote = None,
+            // The string ends, unless this is a `\"`.
+            Some(open) if c == open && !(open == '"' && previous == '\\') => quote = None,
             Some(_) => {}
             None if c == '#' && previous.is_ascii_whitespace() => return &line[..i],
             None if matches!(c, '"' | '\'') && may_precede_value(previous) => {
@@ -164,10 +167,9 @@ pub fn check(text: &str) -> Result<(), Failure> {
     {
         let code = without_comment(line.text).trim_end();
         let refuse = |what: &str| Err(unsafe_yaml(&format!("line {} has {what}", number + 1)));
-        if code.starts_with("%")
-            || code.starts_with("...")
-            || (code.starts_with("---") && (has_content || code != "---"))
-        {
+        // A bare `---` before all content only begins the first document.
+        let begins_another_document = code.starts_with("---") && (has_content || code != "---");
+        if code.starts_with("%") || code.starts_with("...") || begins_another_document {
             return refuse("a directive or more than one document");
         }
         if code.trim_start_matches(' ').starts_with('\t') {
@@ -203,10 +205,11 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
         return Err(unsafe_yaml(&format!("`{key}` occurs twice")));
     }
 
-    let colon = key.len() + line.text[key.len()..].find(':').unwrap_or_default() + 1;
-    let value = without_comment(line.text)[colon..].trim();
+    let after_colon = key.len() + line.text[key.len()..].find(':').unwrap_or_default() + 1;
+    let value = without_comment(line.text)[after_colon..].trim();
     if value.starts_with('[') {
-        let open = line.at.start + colon + line.text[colon..].find('[').unwrap_or_default();
+        let open =
+            line.at.start + after_colon + line.text[after_colon..].find('[').unwrap_or_default();
         return parse_flow_list(text, open);
     }
     if !value.is_empty() {
@@ -217,6 +220,7 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
     parse_block_list(&lines, index)
 }
 
+/// Parses the `- name` lines below the line with the key.
 fn parse_block_list(lines: &[Line<'_>], key_index: usize) -> Result<ListNotation, Failure> {
     let key_line = lines[key_index].at.clone();
     let marked = lines[key_index].text.trim_end().ends_with(MARK);
@@ -341,17 +345,16 @@ fn end_of_commented_list(lines: &[Line<'_>], key: &str) -> Option<usize> {
             .strip_prefix('#')
             .map(|rest| rest.trim_start_matches(['#', ' ']));
         match (end, comment) {
-            (None, Some(rest))
-                if rest
-                    .strip_prefix(key)
-                    .is_some_and(|r| r.trim_start().starts_with(':')) =>
-            {
-                end = Some(line.at.end);
-            }
+            (None, Some(rest)) if begins_with_key(rest, key) => end = Some(line.at.end),
             (Some(_), Some(rest)) if rest.starts_with("- ") => end = Some(line.at.end),
             (Some(_), _) => break,
             (None, _) => {}
         }
     }
     end
+}
+
+fn begins_with_key(text: &str, key: &str) -> bool {
+    text.strip_prefix(key)
+        .is_some_and(|rest| rest.trim_start().starts_with(':'))
 }

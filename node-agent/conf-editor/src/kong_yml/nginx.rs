@@ -79,7 +79,8 @@ pub fn edit(
             return Ok(text.to_owned());
         }
         let message = format!(
-            "the file's `nginx` block has {} lines `{DIRECTIVE} '…';`; write exactly one, with the value `;;` if you need no other path",
+            "the file's `nginx` block has {} lines `{DIRECTIVE} '…';`; \
+             write exactly one, with the value `;;` if you need no other path",
             ranges.len()
         );
         return Err(Failure::new(Code::LUA_PATH_NOT_FOUND, message));

@@ -75,7 +75,8 @@ impl Credentials {
                 certificate.cert_file.display()
             ),
             None => format!(
-                "{url} requires a client certificate; the agent takes it from kong.admin_cert_file and kong.admin_key_file"
+                "{url} requires a client certificate; \
+                 the agent takes it from kong.admin_cert_file and kong.admin_key_file"
             ),
         };
         Some(Failure::new(Code::ADMIN_API_REFUSED, message))

@@ -78,6 +78,7 @@ impl LastOutage {
         self.ongoing_or(|ended_at, kind| ended_at.elapsed() < kind.recovery_time())
     }
 
+    /// Records that the database answers again.
     pub fn end(&self) {
         if let Some(outage) = self.0.lock().as_mut() {
             outage.ended_at.get_or_insert_with(Instant::now);
@@ -95,6 +96,7 @@ impl LastOutage {
     }
 }
 
+/// The database of the Kong that a client talks to.
 #[derive(Clone, Debug)]
 pub(super) struct Database {
     /// `HOST:PORT`, if it is Postgres.
@@ -226,11 +228,15 @@ impl AdminApi {
         Ok(())
     }
 
-    /// Runs beside a request that needs the database. It first waits one round, so that a fast
-    /// request costs nothing extra. A round in which the workers themselves are slow does not
-    /// count.
+    /// Detects a hanging database while another request waits for it.
+    ///
+    /// Each round sends one request that needs the database, and one that does not. The function
+    /// returns with the first answer of the former kind, or fails after [`ROUNDS`] rounds in which
+    /// only the latter was answered. So slow workers are not taken for an outage.
     async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
+        // Wait first, so that a fast request costs nothing extra.
         sleep(ROUND).await;
+
         // Each round asks anew, because one request may wait for a single busy worker.
         let mut status_requests = FuturesUnordered::new();
         let mut rounds = 0;

@@ -1,4 +1,5 @@
-//! Data planes, as the Admin API of their control plane lists them.
+//! Reads the state of a hybrid cluster from the Admin API of its Kong control plane: the list of
+//! its data planes, and a digest of the plugin entities that it sends them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -47,6 +48,7 @@ impl AdminApi {
         if matches!(status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
             return Ok(Vec::new());
         }
+
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
@@ -86,31 +88,34 @@ impl AdminApi {
                 if kind == "routes" && excluded_ids.is_empty() {
                     continue;
                 }
-                self.for_each_row(
-                    &format!("{}/{kind}", workspace_path(&workspace)),
-                    |id, row| {
-                        let mut parents = ["service", "route"]
-                            .into_iter()
-                            .filter_map(|kind| row[kind]["id"].as_str());
-                        if row["enabled"] == false
-                            || parents.any(|parent| excluded_ids.contains(parent))
-                        {
-                            excluded_ids.insert(id.to_owned());
-                        } else if kind == "plugins" {
-                            let mut row = row.clone();
-                            row.sort_all_objects();
-                            hashes.insert(Sha256::digest(row.to_string()).into());
-                        }
-                    },
-                )
+                let path = format!("{}/{kind}", workspace_path(&workspace));
+                self.for_each_row(&path, |id, row| {
+                    if is_excluded(row, &excluded_ids) {
+                        excluded_ids.insert(id.to_owned());
+                    } else if kind == "plugins" {
+                        hashes.insert(hash_row(row));
+                    }
+                })
                 .await?;
             }
         }
-        Ok(hex::encode(
-            hashes
-                .iter()
-                .fold(Sha256::new(), Sha256::chain_update)
-                .finalize(),
-        ))
+
+        let hasher = hashes.iter().fold(Sha256::new(), Sha256::chain_update);
+        Ok(hex::encode(hasher.finalize()))
     }
+}
+
+/// Whether data planes do not get this entity: it is disabled, or its service or route is excluded.
+fn is_excluded(row: &Value, excluded_ids: &BTreeSet<String>) -> bool {
+    let mut parents = ["service", "route"]
+        .into_iter()
+        .filter_map(|kind| row[kind]["id"].as_str());
+    row["enabled"] == false || parents.any(|parent| excluded_ids.contains(parent))
+}
+
+/// Hashes an entity, whatever the order of its keys.
+fn hash_row(row: &Value) -> [u8; 32] {
+    let mut row = row.clone();
+    row.sort_all_objects();
+    Sha256::digest(row.to_string()).into()
 }

@@ -77,6 +77,7 @@ impl AdminApi {
         }
     }
 
+    /// As [`Self::send`], for a request without a body.
     pub(super) async fn request(
         &self,
         method: Method,
@@ -85,6 +86,8 @@ impl AdminApi {
         self.send(method, path, None).await
     }
 
+    /// Sends a request, and returns the status and the body. If Kong fails because its database is
+    /// down, the error says so.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -96,6 +99,7 @@ impl AdminApi {
             .await
     }
 
+    /// Sends a request and reads the whole body, without a look at the database.
     pub(super) async fn exchange(
         &self,
         method: Method,

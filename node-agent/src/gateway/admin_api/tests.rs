@@ -8,13 +8,13 @@ use tokio::net::TcpListener;
 use super::metrics::MAX_METRICS;
 use super::*;
 
-/// A server that answers every request with `answer(path)`.
+/// A server that answers every request with `respond(path)`.
 async fn fake_api(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> AdminApi {
     fake_api_with_headers(move |head| respond(head.split_whitespace().nth(1).unwrap_or_default()))
         .await
 }
 
-/// A server that answers every request with `answer(head)`, the head being the request line and
+/// A server that answers every request with `respond(head)`, the head being the request line and
 /// headers.
 async fn fake_api_with_headers(
     respond: impl Fn(&str) -> String + Send + Sync + 'static,
@@ -330,6 +330,7 @@ async fn incomplete_counters_are_errors() {
         2 * counters.len()
     );
     let oversized = format!("{counters}{}", "x".repeat(MAX_METRICS));
+    // A success is the number of all responses, and of those with 5xx.
     for (expected, text) in [
         (Ok(Some((7, 3))), http_response("200 OK", counters)),
         (
@@ -380,6 +381,7 @@ fn plugins_loaded_without_the_list_are_recognized() {
 
 #[tokio::test]
 async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
+    // Listing all consumers or the groups fails. Only single lookups work.
     let api = fake_api(|path| {
         match path
             .split_once("?size")
@@ -423,6 +425,7 @@ async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
 
 #[tokio::test]
 async fn a_refusal_quotes_no_value_not_even_its_beginning() {
+    // The secret is longer than a quotation may be. `3429` only contains the pin, so it stays.
     let secret = "opensesame".repeat(30);
     let error_body = format!(
         r#"{{"message":"schema violation (config.key: invalid value: {secret}; pin: 42; 3429)"}}"#

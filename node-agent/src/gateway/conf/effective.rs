@@ -6,6 +6,9 @@
 //! that kong.conf and Kong's defaults do not explain came from the environment, and every command
 //! gets it as `KONG_<KEY>`. A line that was edited but never loaded looks the same and is treated
 //! the same: the running setting stays, and the difference is reported.
+//!
+//! [`EnvironmentCache::infer`] finds these settings by *rendering*: it runs `kong prepare` in a
+//! temporary prefix, and compares the result with the *prepared* settings of the real prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -114,12 +117,15 @@ impl EnvironmentCache {
             && let Some(key) = prepared.secret_from_environment()
         {
             let message = format!(
-                "{key} refers to an environment variable that only Kong's supervisor has, so a reload by the agent would lose its value; \
-                 reload Kong through the supervisor, or keep the value in kong.conf or another vault"
+                "{key} refers to an environment variable that only Kong's supervisor has, so a \
+                 reload by the agent would lose its value; \
+                 reload Kong through the supervisor, or keep the value in kong.conf or another \
+                 vault"
             );
             return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
         }
 
+        // Reuse the last result if nothing has changed. Otherwise, its keys are the first guess.
         let _inference_guard = self.inference_lock.lock().await;
         let previous_keys = {
             let mut inferred = self.inferred.lock();
@@ -139,6 +145,7 @@ impl EnvironmentCache {
             .find_variable_keys(text, prepared, previous_keys)
             .await?;
         let environment = prepared.as_environment(&keys);
+
         let mut inferred = self.inferred.lock();
         inferred.overridden = keys
             .iter()
@@ -211,8 +218,8 @@ impl Renderer<'_> {
 
         let names = Vec::from_iter(unexplained).join(", ");
         let message = format!(
-            "loading kong.conf would change other settings of the running Kong besides its plugins: {names}; reload Kong by hand once, \
-             or correct these settings"
+            "loading kong.conf would change other settings of the running Kong besides its \
+             plugins: {names}; reload Kong by hand once, or correct these settings"
         );
         Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message))
     }
@@ -228,13 +235,13 @@ impl Renderer<'_> {
         let Self {
             cli,
             prefix,
-            timeout: limit,
-            managed_keys: ours,
+            timeout,
+            managed_keys,
         } = *self;
         let scratch = Scratch::for_nginx(prefix, cli)?;
         let scratch_prefix = scratch.prefix();
         let output = scratch
-            .run(cli, &["prepare"], text, environment, limit)
+            .run(cli, &["prepare"], text, environment, timeout)
             .await?;
         if !output.succeeded() {
             return Err(Failure::new(
@@ -249,7 +256,7 @@ impl Renderer<'_> {
         let real_prefix = prepared.get("prefix").map_or(prefix, Path::new);
         let rendered = KongEnv::read(&scratch_prefix, &prepared.dialect)?;
         let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
-        differences.retain(|key| !ours.contains(key));
+        differences.retain(|key| !managed_keys.contains(key));
 
         // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds
         // are in both.
@@ -262,8 +269,9 @@ impl Renderer<'_> {
             differences.insert("LUA_PATH (environment)".into());
         }
 
+        // The directives of kctl's own lines may differ, with their old or their new value.
         let mut files = NginxFiles::read(&scratch_prefix, real_prefix);
-        for key in ours {
+        for key in managed_keys {
             for value in [prepared.get(key), rendered.get(key)].into_iter().flatten() {
                 files.permit(key, value);
             }

@@ -22,10 +22,11 @@ use crate::durable::{self, fault_point, faults};
 use crate::gateway::identity::{Identity, Source};
 use crate::guarded::{self, Place};
 
+/// The name under which tests can inject a fault into a write.
 const STEP: &str = "conf.write";
 /// First line of a kong.conf that kctl creates because there was none.
-const NEW_FILE_TEXT: &[u8] =
-    b"# Created by kctl: this node had no kong.conf. KONG_... variables in Kong's start environment override it.\n";
+const NEW_FILE_TEXT: &[u8] = b"# Created by kctl: this node had no kong.conf. \
+    KONG_... variables in Kong's start environment override it.\n";
 /// Backups kept beside the agent's state.
 const MAX_BACKUPS: usize = 10;
 /// Settings by which a file under another name shows that it is a kong.conf.
@@ -58,6 +59,8 @@ pub struct ConfFile {
 }
 
 impl ConfFile {
+    /// Reads and parses the file at `path`.
+    ///
     /// # Errors
     /// `CONF_MISSING`, `CONF_NOT_A_FILE`, `CONF_UNREADABLE`, `CONF_TOO_LARGE`, `CONF_EMPTY`,
     /// `CONF_UNPARSABLE`, `CONF_YAML_UNSAFE`.
@@ -78,6 +81,7 @@ impl ConfFile {
         if metadata.len() > MAX_BYTES as u64 {
             return Err(too_large());
         }
+
         let mut text = Vec::new();
         let file = place.open().map_err(|e| read_failure(path, &e))?;
         let metadata = file.metadata().map_err(|e| read_failure(path, &e))?;
@@ -86,10 +90,12 @@ impl ConfFile {
             .map_err(|e| read_failure(path, &e))?;
         if text.is_empty() {
             let message = format!(
-                "{shown} is empty, as after an interrupted write; restore it (a comment is enough for a node without settings)"
+                "{shown} is empty, as after an interrupted write; \
+                 restore it (a comment is enough for a node without settings)"
             );
             return Err(Failure::new(Code::CONF_EMPTY, message));
         }
+
         Ok(Self {
             conf: NodeConf::parse(&text, grammar)?,
             text,
@@ -113,7 +119,7 @@ impl ConfFile {
     }
 
     /// Checks that Kong may read the file, if another user can have put it in the place of
-    /// kong.conf.
+    /// kong.conf. `kong` finds Kong's user, and is called only in that case.
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
@@ -126,16 +132,22 @@ impl ConfFile {
             return Ok(());
         };
         let kong = kong();
-        // The boot gate must edit a file that only root reads, even if it cannot test it.
+        // If Kong's user is only a guess, accept a file that only root reads. The boot gate must
+        // edit it before Kong starts, even if it cannot test it.
         if kong.source == Source::Guess && !place.has_foreign_link() {
             return Ok(());
         }
-        place.check_readable(metadata, &kong.rights).map_err(|error| {
-            Failure::new(
-                Code::CONF_UNREADABLE,
-                format!("{error}, and Kong runs as that user; check that this file is Kong's, and its mode"),
-            )
-        })
+        place
+            .check_readable(metadata, &kong.rights)
+            .map_err(|error| {
+                Failure::new(
+                    Code::CONF_UNREADABLE,
+                    format!(
+                        "{error}, and Kong runs as that user; \
+                    check that this file is Kong's, and its mode"
+                    ),
+                )
+            })
     }
 
     /// As [`Self::read`], for a path that a user typed. Rejects files that Kong reads no settings
@@ -189,18 +201,19 @@ impl ConfFile {
             .filter_map(|entry| entry.ok().map(|entry| entry.path()))
             .collect();
         existing.sort();
-        if existing
+        let newest_text = existing
             .last()
-            .and_then(|newest| guarded::read(newest).ok())
-            .as_ref()
-            == Some(&self.text)
-        {
+            .and_then(|newest| guarded::read(newest).ok());
+        if newest_text.as_ref() == Some(&self.text) {
             return Ok(None);
         }
+
         let surplus = (existing.len() + 1).saturating_sub(MAX_BACKUPS);
         for oldest in existing.iter().take(surplus) {
             let _best_effort = guarded::remove_file(oldest);
         }
+
+        // Leading zeros make the names sort by age.
         let stamp = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default()
@@ -231,9 +244,11 @@ impl ConfFile {
     /// `CONF_NOT_REPLACEABLE`, `CONF_OWNER`, `DISK_FULL`, `CONF_NOT_WRITTEN`. The file is untouched
     /// after each.
     pub fn replace(&self, text: &[u8]) -> Result<(), Failure> {
-        if self.mode & 0o222 == 0 {
+        let is_read_only = self.mode & 0o222 == 0;
+        if is_read_only {
             let message = format!(
-                "{} is read-only; make it writable for its owner, so that kctl can manage its plugins",
+                "{} is read-only; make it writable for its owner, so that kctl can manage its \
+                 plugins",
                 self.target.display()
             );
             return Err(Failure::new(Code::CONF_READ_ONLY, message));
@@ -253,9 +268,13 @@ impl ConfFile {
         result
     }
 
+    /// Checks that the file may be replaced, or creates the directory for a new one.
     fn place_to_write(&self) -> Result<Place, Failure> {
         let Some(place) = self.place() else {
-            tracing::info!(path = %self.target.display(), "created, because this node had no kong.conf");
+            tracing::info!(
+                path = %self.target.display(),
+                "created, because this node had no kong.conf"
+            );
             if let Some(directory) = self.target.parent() {
                 durable::make_directories(directory).map_err(|e| self.write_failure(&e))?;
             }
@@ -272,23 +291,31 @@ impl ConfFile {
         Ok(place.clone())
     }
 
-    /// Writes `text` with the owner and mode of the original. `pass` and `faults` are hooks for
-    /// tests that inject faults.
+    /// Writes `text` with the owner and mode of the original. `fault_point` and `faults` are hooks
+    /// for tests that inject faults.
     fn write_temporary(&self, place: &Place, text: &[u8]) -> Result<(), Failure> {
         // The owner or mode of a file that an earlier run left behind may be wrong.
         let _ = place.remove();
         let temporary = &place.pinned();
         let failed = |error: io::Error| self.write_failure(&error);
+
         fault_point(STEP, "before").map_err(failed)?;
         let mut file = place.create().map_err(failed)?;
         faults::record_creation(temporary);
         file.write_all(text).map_err(failed)?;
+
         let metadata = file.metadata().map_err(failed)?;
-        if (metadata.uid(), metadata.gid()) != self.owner {
-            fchown(&file, Some(self.owner.0), Some(self.owner.1)).map_err(|_| {
-                let whom = if metadata.uid() == self.owner.0 { "group" } else { "user" };
+        let (user, group) = self.owner;
+        if (metadata.uid(), metadata.gid()) != (user, group) {
+            fchown(&file, Some(user), Some(group)).map_err(|_| {
+                let whom = if metadata.uid() == user {
+                    "group"
+                } else {
+                    "user"
+                };
                 let message = format!(
-                    "{} belongs to another {whom}, and the agent may not write files for that {whom}",
+                    "{} belongs to another {whom}, and the agent may not write files for that \
+                     {whom}",
                     self.target.display()
                 );
                 Failure::new(Code::CONF_OWNER, message)
@@ -298,6 +325,7 @@ impl ConfFile {
             .map_err(failed)?;
         faults::record_write(temporary);
         fault_point(STEP, "written").map_err(failed)?;
+
         durable::sync(&file);
         faults::record_sync(temporary);
         fault_point(STEP, "synced").map_err(failed)
@@ -330,7 +358,8 @@ impl ConfFile {
             ),
             io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => (
                 Code::CONF_NOT_REPLACEABLE,
-                "mount its directory instead of the single file, so that it can be replaced as a whole",
+                "mount its directory instead of the single file, so that it can be replaced as a \
+                 whole",
             ),
             _ => (Code::CONF_NOT_WRITTEN, "check its file system"),
         };

@@ -59,6 +59,8 @@ impl KongEnv {
         prefix.join(dialect.prepared_file.unwrap_or(".kong_env"))
     }
 
+    /// Reads the file in `prefix`.
+    ///
     /// # Errors
     /// `NOT_PREPARED` when no Kong was ever started with this prefix, or a `prepare` was killed in
     /// the middle; `PREFIX_UNREADABLE`.
@@ -66,6 +68,8 @@ impl KongEnv {
         Self::from_file(&Self::path(prefix, dialect), dialect)
     }
 
+    /// Reads the file at `path`, which may be a copy.
+    ///
     /// # Errors
     /// As [`Self::read`].
     pub fn from_file(path: &Path, dialect: &Dialect) -> Result<Self, Failure> {
@@ -83,6 +87,7 @@ impl KongEnv {
             ),
         };
         let metadata = fs::metadata(path).map_err(read_failure)?;
+
         // Kong writes no comments after these values, whatever its rules for comments in kong.conf
         // are.
         let grammar = match dialect.grammar {
@@ -93,9 +98,11 @@ impl KongEnv {
             Grammar::Yml(key) => Grammar::Yml(key),
         };
         let conf = NodeConf::parse(&guarded::read(path).map_err(read_failure)?, grammar)?;
+        // A complete file always names its prefix.
         if conf.get("prefix").is_none() {
             return Err(read_failure(io::ErrorKind::NotFound.into()));
         }
+
         let modified = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
         let owner = (metadata.uid(), metadata.gid());
         Ok(Self {
@@ -123,11 +130,13 @@ impl KongEnv {
             .unwrap_or_else(|| "/usr/local/kong/".into());
         if !process::is_same_path(Path::new(&working_dir), prefix) {
             let message = format!(
-                "the file's nginx_working_dir is {working_dir}, but the configured prefix is {}; make them equal",
+                "the file's nginx_working_dir is {working_dir}, but the configured prefix is {}; \
+                 make them equal",
                 prefix.display()
             );
             return Err(Failure::new(Code::PREFIX_DIFFERS, message));
         }
+
         let admin = conf.get("admin_api_listen").unwrap_or_else(|| {
             format!(
                 "0.0.0.0:{}",
@@ -164,6 +173,7 @@ impl KongEnv {
         self.values.keys().map(String::as_str)
     }
 
+    /// A setting that is a number of seconds.
     pub fn seconds(&self, key: &str, default: f64) -> f64 {
         self.get(key)
             .and_then(|v| v.parse().ok())
@@ -195,6 +205,7 @@ impl KongEnv {
         }
     }
 
+    /// Where this Kong keeps its entities, such as in a database or in a declarative file.
     pub fn home(&self) -> ConfigHome {
         ConfigHome::from_settings(|key| self.get(key))
     }
@@ -272,7 +283,8 @@ impl KongEnv {
         (self.poll_seconds() * 1000.0) as u64
     }
 
-    /// Milliseconds from then until all workers use the change. A control plane serves no clients.
+    /// Milliseconds from the end of [`Self::poll_ms`] until all workers use the change. It is 0 on
+    /// a control plane, which serves no clients.
     pub fn rebuild_ms(&self) -> u64 {
         /// For the rebuild itself, and for timers that fire late.
         const MARGIN_MS: u64 = 500;

@@ -158,7 +158,8 @@ mod tests {
     #[test]
     fn strings_comments_and_lua_hide_their_braces() {
         let text = "http { # listen 1;\n server { set $a ${b}c; return 200 'a;}';\n\
-                    content_by_lua_block { local n = #t -- it's }\n x = { [=[}]=], \"}\" } }\n listen 2; } }\npid p;";
+            content_by_lua_block { local n = #t -- it's }\n x = { [=[}]=], \"}\" } }\n listen 2; \
+            } }\npid p;";
         let directives = parse(text);
         let depths_and_names: Vec<_> = directives
             .iter()

@@ -37,7 +37,8 @@ pub fn check_directives(
 
     if !only_running.is_empty() && is_file_newer {
         let message = format!(
-            "kong.conf was edited after Kong last read it and lacks plugins that run: {}; reload Kong by hand, or list them again",
+            "kong.conf was edited after Kong last read it and lacks plugins that run: {}; \
+             reload Kong by hand, or list them again",
             only_running.join(", ")
         );
         return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
@@ -51,8 +52,8 @@ pub fn check_directives(
             ("has", only_running.join(", "))
         };
         let message = format!(
-            "the running Kong {what} {list}, unlike its kong.conf: KONG_PLUGINS is set in Kong's start environment, so editing the file \
-             would have no effect; unset it there"
+            "the running Kong {what} {list}, unlike its kong.conf: KONG_PLUGINS is set in Kong's \
+             start environment, so editing the file would have no effect; unset it there"
         );
         return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
     }

@@ -1,6 +1,9 @@
 //! Compares the nginx configuration that Kong runs with the one that kctl's commands would render.
 //! Kong keeps no record of a custom template, and every `prepare` and `reload` overwrites these
 //! files.
+//!
+//! So before a change, the agent renders the files into a temporary (*scratch*) prefix. It refuses
+//! the change if a reload would lose or add a directive that has nothing to do with plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -93,11 +96,13 @@ impl NginxFiles {
             };
             let remedy = match (name.as_str(), template) {
                 (MAIN, Some(template)) => format!(
-                    "kctl rendered the template {}: if it was edited, reload Kong with it by hand; if Kong runs another one, {template_advice}",
+                    "kctl rendered the template {}: if it was edited, reload Kong with it by \
+                     hand; if Kong runs another one, {template_advice}",
                     template.display()
                 ),
                 (MAIN, None) => format!(
-                    "if Kong is started with --nginx-conf, {template_advice}; otherwise move the difference into kong.conf and reload Kong by hand"
+                    "if Kong is started with --nginx-conf, {template_advice}; \
+                     otherwise move the difference into kong.conf and reload Kong by hand"
                 ),
                 _ => "move the difference into kong.conf and reload Kong by hand".to_owned(),
             };
@@ -113,6 +118,7 @@ impl NginxFiles {
     /// Describes the directives that a reload would lose and add. Their order does not count,
     /// because some versions of Kong inject directives in random order.
     fn describe_difference(&self, running: &str, rendered: &str) -> Option<String> {
+        // Cross off each running directive in the rendered ones. What is left over would be added.
         let mut lost = Vec::new();
         let mut added = self.directives_to_compare(rendered);
         for old in self.directives_to_compare(running) {
@@ -183,19 +189,20 @@ pub fn read(path: &Path) -> Option<String> {
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Whether two directives have the same effect, wherever they stand.
 fn is_same(a: &Directive, b: &Directive) -> bool {
-    // A script around Kong may repeat entries that its caller has set already.
-    let entries = |directive: &Directive| {
-        directive
-            .first()
-            .split(';')
-            .map(str::to_owned)
-            .collect::<BTreeSet<_>>()
-    };
-    a.name == b.name
-        && (a.args == b.args || (a.name == "lua_package_cpath" && entries(a) == entries(b)))
+    if a.name != b.name {
+        return false;
+    }
+    // A script around Kong may repeat entries of this path that its caller has set already.
+    a.args == b.args || (a.name == "lua_package_cpath" && path_entries(a) == path_entries(b))
 }
 
+fn path_entries(directive: &Directive) -> BTreeSet<&str> {
+    directive.first().split(';').collect()
+}
+
+/// Formats a directive for an error, without arguments that may be secret.
 fn describe_directive(directive: &Directive) -> String {
     let Directive { name, args, .. } = directive;
     let is_short = matches!(&args[..], [only] if only.len() <= MAX_HARMLESS_BYTES);

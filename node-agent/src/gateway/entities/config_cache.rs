@@ -29,6 +29,7 @@ const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
 const TRIES: usize = 3;
 
+/// Remembers the plugins' names until Kong writes another [`Version`] of its file.
 #[derive(Debug, Default)]
 pub struct ConfigCache {
     names: Mutex<Option<(Version, BTreeSet<String>)>>,

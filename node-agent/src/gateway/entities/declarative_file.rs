@@ -38,6 +38,8 @@ pub struct StagedFile<'a> {
 }
 
 impl DeclarativeFile {
+    /// Reads the file, and checks that it is Kong's and that the agent can replace it.
+    ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`, also for a file that cannot be replaced.
     pub fn open(
@@ -70,7 +72,8 @@ impl DeclarativeFile {
         }
 
         if file.metadata.nlink() > 1 {
-            let why = "it has other hard links, which would keep the old content; use symbolic links instead";
+            let why = "it has other hard links, which would keep the old content; \
+                use symbolic links instead";
             return Err(invalid(file.place(), why));
         }
         access(file.target.pinned_directory(), Access::WRITE_OK)

@@ -28,12 +28,16 @@ pub struct DeclarativePlugins {
 }
 
 impl DeclarativePlugins {
+    /// Reads the plugins from the file at `path`.
+    ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`.
     pub fn read(path: &Path, kong_rights: &Rights) -> Result<Self, Failure> {
         Self::parse(read_text(path, kong_rights)?, path.display().to_string())
     }
 
+    /// Finds the plugins in `text`, which is YAML or JSON. `place` names its source in errors.
+    ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`.
     pub fn parse(text: String, place: String) -> Result<Self, Failure> {
@@ -110,10 +114,27 @@ mod tests {
 
     #[test]
     fn plugins_are_found_wherever_kong_accepts_them() {
-        let text = "_format_version: '3.0'\n\
-            services:\n- name: s\n  plugins:\n  - name: hello\n  routes:\n  - name: r\n    plugins:\n    - name: hello\n      config: {plugins: [{name: not-one}]}\n\
-            consumers:\n- username: c\n  plugins:\n  - name: hello\n    route: r\n\
-            plugins:\n- name: hello\n- name: cors\n  service: {id: some-id}\n";
+        let text = "\
+_format_version: '3.0'
+services:
+- name: s
+  plugins:
+  - name: hello
+  routes:
+  - name: r
+    plugins:
+    - name: hello
+      config: {plugins: [{name: not-one}]}
+consumers:
+- username: c
+  plugins:
+  - name: hello
+    route: r
+plugins:
+- name: hello
+- name: cors
+  service: {id: some-id}
+";
         let declared = DeclarativePlugins::parse(text.into(), String::new()).unwrap();
         assert_eq!(
             declared.names(),

@@ -49,8 +49,8 @@ pub struct Cli {
     pub open_files: Option<u64>,
     /// Every command that writes nginx.conf gets it.
     pub template: Option<Template>,
-    /// Variables that every command gets: Kong's own, without its settings unless `run` has started
-    /// it.
+    /// Variables that every command gets: those of Kong's master. They include its `KONG_*`
+    /// settings only if `kctl node-agent run` has started it.
     pub variables: Environment,
     /// Prefix of the node's Kong, whose workers show the user of those in a scratch Kong.
     pub node_prefix: Option<PathBuf>,
@@ -73,11 +73,11 @@ impl CommandOutput {
 
     /// Kong's own error message; empty if it printed none.
     pub fn error_message(&self) -> String {
-        let words = kong_messages::extract_message(&self.stderr);
-        if words.is_empty() {
+        let message = kong_messages::extract_message(&self.stderr);
+        if message.is_empty() {
             kong_messages::extract_message(&self.stdout)
         } else {
-            words
+            message
         }
     }
 
@@ -86,13 +86,13 @@ impl CommandOutput {
         match (self.error_message().as_str(), self.code) {
             ("", Some(code)) => format!("exit code {code} without a message"),
             ("", None) => "ended by a signal without a message".into(),
-            (words, _) => kong_messages::quote(words),
+            (message, _) => kong_messages::quote(message),
         }
     }
 }
 
 impl Cli {
-    /// For commands that touch no prefix.
+    /// A command line without a template or limits, which is enough if no prefix is touched.
     pub fn new(bin: &Path, identity: Arc<Identity>) -> Self {
         let mut variables = identity.variables.clone();
         variables.retain(|name, _| !name.starts_with("KONG_") && is_for_plugins(name));
@@ -133,7 +133,7 @@ impl Cli {
     }
 
     /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under
-    /// `run`, it also gets Kong's working directory.
+    /// `kctl node-agent run`, it also gets Kong's working directory.
     ///
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`. An exit code other than 0 is no error
@@ -202,6 +202,7 @@ impl Cli {
                 .arg0("nginx")
                 .args(["-t", "-c", "nginx.conf", "-p"])
                 .arg(prefix);
+            // With this variable, the test does not initialize Kong.
             let (child, _group) =
                 ProcessGroup::spawn(command.env("KONG_NGINX_CONF_CHECK", "true")).ok()?;
             wait(child).await.ok()
@@ -242,9 +243,17 @@ impl Cli {
         if current == Some(wanted) {
             return Ok(());
         }
-        rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).map_err(|_| {
+        rustix::process::setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(wanted),
+                maximum,
+            },
+        )
+        .map_err(|_| {
             let message = format!(
-                "Kong may open {wanted} files, but the agent only {}; raise the agent's limit (LimitNOFILE)",
+                "Kong may open {wanted} files, but the agent only {}; \
+                 raise the agent's limit (LimitNOFILE)",
                 maximum.unwrap_or_default()
             );
             Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message)
@@ -257,7 +266,8 @@ impl Cli {
             io::ErrorKind::NotFound => Failure::new(
                 Code::KONG_NOT_FOUND,
                 format!(
-                    "{bin} was not found; set the path of Kong's executable in the agent's configuration"
+                    "{bin} was not found; set the path of Kong's executable in the agent's \
+                     configuration"
                 ),
             ),
             _ => Failure::new(
@@ -284,6 +294,7 @@ fn default_directory() -> &'static Path {
     })
 }
 
+/// Waits for the end of a command, and collects its output.
 async fn wait(mut child: Child) -> io::Result<CommandOutput> {
     let stdout = tokio::spawn(read_bounded(child.stdout.take()));
     let stderr = tokio::spawn(read_bounded(child.stderr.take()));
@@ -312,6 +323,7 @@ async fn read_bounded(stream: Option<impl AsyncRead + Unpin>) -> String {
         .await
         .is_ok()
     {
+        // Drain the rest, or the command would block on a full pipe.
         let _broken = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()

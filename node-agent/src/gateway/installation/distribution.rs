@@ -26,7 +26,8 @@ io.stdout:flush()
 os.exit(0)
 "#;
 /// Without listeners, Kong generates no certificates.
-const SETTINGS: &str = "database = off\nproxy_listen = off\nadmin_listen = off\nadmin_gui_listen = off\nanonymous_reports = off\n";
+const SETTINGS: &str = "database = off\nproxy_listen = off\nadmin_listen = off\n\
+    admin_gui_listen = off\nanonymous_reports = off\n";
 
 #[derive(Clone, Debug)]
 pub struct Distribution {
@@ -48,7 +49,10 @@ impl Distribution {
             return None;
         }
         let warn = |failure: &Failure| {
-            tracing::warn!(%failure, "Kong did not name its bundled plugins; assuming those of open-source Kong");
+            tracing::warn!(
+                %failure,
+                "Kong did not name its bundled plugins; assuming those of open-source Kong"
+            );
         };
         run_query_plugin(cli, prefix, timeout)
             .await

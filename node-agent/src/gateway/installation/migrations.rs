@@ -2,6 +2,9 @@
 //!
 //! Kong's command takes no names: it migrates its core and every listed plugin. So it gets a list
 //! of only the planned plugins, and does not run while Kong has migrations of its own left.
+//!
+//! A migration has two parts. It is *new* until `kong migrations up` has run the first, and then
+//! *pending* until `kong migrations finish` has run the second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -81,6 +84,7 @@ pub fn custom_plugins(conf: &[u8], dialect: &Dialect) -> Result<BTreeSet<String>
         .collect())
 }
 
+/// The inputs for migrating some plugins.
 #[derive(Debug)]
 pub struct Migrations<'a> {
     pub cli: &'a Cli,
@@ -89,6 +93,7 @@ pub struct Migrations<'a> {
     pub conf: &'a [u8],
     pub environment: Environment,
     pub dialect: Dialect,
+    /// The time limit for one command, and for the wait for another node.
     pub limit: Duration,
     /// The plugins to migrate.
     pub planned: BTreeSet<String>,
@@ -125,8 +130,9 @@ impl Migrations<'_> {
             self.ensure_kong_is_migrated(&due)?;
             if let Some(pending) = pending {
                 let message = format!(
-                    "Kong cannot run {new} before {pending} is finished; kctl finishes that once every node of the group runs a \
-                     release that has it, so complete that rollout first"
+                    "Kong cannot run {new} before {pending} is finished; \
+                     kctl finishes that once every node of the group runs a release that has it, \
+                     so complete that rollout first"
                 );
                 return Err(Failure::new(Code::MIGRATIONS_UNFINISHED, message));
             }
@@ -208,8 +214,8 @@ impl Migrations<'_> {
 
 fn foreign_migrations_failure(names: &str, verb: &str) -> Failure {
     let message = format!(
-        "the database waits for migrations that kctl does not run, because they belong to Kong or to another plugin: {names}; \
-         when all nodes are ready for them: kong migrations {verb}"
+        "the database waits for migrations that kctl does not run, because they belong to Kong \
+         or to another plugin: {names}; when all nodes are ready for them: kong migrations {verb}"
     );
     Failure::new(Code::MIGRATIONS_NOT_OURS, message)
 }

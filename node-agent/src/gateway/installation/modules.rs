@@ -23,7 +23,7 @@ const C_SUBMODULES: [(&str, &[&str]); 3] = [
     ),
 ];
 
-/// The directories of the absolute templates.
+/// The directories that Lua searches: `/a/b` for the template `/a/b/?.lua`. Skips relative ones.
 pub fn roots(search_path: &[String]) -> BTreeSet<&Path> {
     let roots = search_path
         .iter()
@@ -34,7 +34,7 @@ pub fn roots(search_path: &[String]) -> BTreeSet<&Path> {
         .collect()
 }
 
-/// The modules in a directory.
+/// The names of all Lua modules below `root`, such as `pl.path`.
 pub fn list(root: &Path) -> BTreeSet<String> {
     let mut modules = BTreeSet::new();
     let mut to_visit = vec![(root.to_owned(), String::new())];
@@ -43,6 +43,7 @@ pub fn list(root: &Path) -> BTreeSet<String> {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             match name.split_once('.') {
+                // A name without a dot is taken for a directory.
                 None => to_visit.push((entry.path(), format!("{parent}{name}."))),
                 Some((stem, extension)) if EXTENSIONS.contains(&extension) => {
                     modules.insert(without_init(&format!("{parent}{stem}")).to_owned());
@@ -88,11 +89,13 @@ pub fn select_shipped(
     }
 }
 
+/// Selects Kong's own among the `modules` of one directory.
 fn select_in_root(
     modules: &BTreeSet<String>,
     rock_modules: &BTreeMap<&str, bool>,
     dialect: &Dialect,
 ) -> Vec<String> {
+    // kctl's built-in knowledge of what this version of Kong ships.
     let known_kong = KnownKong::of_line(dialect.version.major_minor());
     let custom_plugins: BTreeSet<&str> = modules
         .iter()

@@ -2,6 +2,7 @@
 //! Kong's workers can read them.
 //!
 //! A release's *extras* are the modules that come with it, but are outside the plugin's directory.
+//! The *link directory* is the directory on Kong's Lua path in which kctl links the releases.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -97,7 +98,7 @@ pub fn with_absolute_lua_path(
 }
 
 /// Proves that Lua finds `plugin` in `link_dir`, that its files are `release`, and that `worker`
-/// can read them all.
+/// can read them all. Without `link_dir`, the plugin may be anywhere on the path.
 ///
 /// # Errors
 /// One of [`FAILURES`].
@@ -254,7 +255,8 @@ fn check_readable(path: &Path, worker: &WorkerUser) -> Result<(), Failure> {
             let needed = if metadata.is_dir() { ENTER } else { READ };
             if !permits(&metadata, needed, worker) {
                 let message = format!(
-                    "{} (mode {:o}) is not readable for user {}, who runs Kong's workers; directories need 0755, files 0644",
+                    "{} (mode {:o}) is not readable for user {}, who runs Kong's workers; \
+                     directories need 0755, files 0644",
                     step.display(),
                     metadata.permissions().mode() & 0o7777,
                     worker.0
@@ -332,12 +334,18 @@ mod tests {
                 .unwrap_err()
                 .code
         };
+
+        // Another copy of the schema comes first on the path.
         let other = dir.path().join("other");
         fs::create_dir_all(other.join("kong/plugins/hello")).unwrap();
         fs::write(other.join("kong/plugins/hello/schema.lua"), "s").unwrap();
         let shadowed = format!("{}{}", path_of(&other), path_of(&link_dir));
         assert_eq!(code(&shadowed, &release, None), Code::FILES_SHADOWED);
+
+        // The link directory is not on the path.
         assert_eq!(code("./?.lua", &release, None), Code::FILES_MISSING);
+
+        // The files have another digest than the release.
         let another = ReleaseRef {
             digest: Digest::of(b"x"),
             ..release.clone()
@@ -346,6 +354,8 @@ mod tests {
             code(&path_of(&link_dir), &another, None),
             Code::FILES_CHANGED
         );
+
+        // The workers' user may not enter a directory on the way.
         let nobody = (65534, vec![65534]);
         fs::set_permissions(link_dir.join("kong"), fs::Permissions::from_mode(0o700)).unwrap();
         assert_eq!(

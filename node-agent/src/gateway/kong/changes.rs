@@ -63,6 +63,8 @@ impl Changes for Kong {
     ) -> Result<(), Failure> {
         let prepared = self.read_prepared().ok();
         self.set_up_servers(wanted).await?;
+
+        // A plugin that is added or upgraded needs a test and its migrations. A removal does not.
         if wanted.listed.contains_key(plugin) {
             let start = self
                 .preflight_for_next_start(wanted, plugin, Preflight::Parse)
@@ -82,11 +84,13 @@ impl Changes for Kong {
             *self.start_obstacle.lock() = obstacle;
         }
 
+        // The proof of the next start must not read the errors of earlier starts.
         let logs = prepared
             .map(|prepared| prepared.error_logs(self.prefix()))
             .unwrap_or_default();
         self.state_file
             .record_log_ends(ErrorLog::from_now(&logs).marks())?;
+
         let (_, link_dir) = self.read_configured_plugins()?;
         let is_first_change = link_dir.is_none();
         self.record_start_visibility(is_first_change, None);
@@ -103,8 +107,9 @@ impl Changes for Kong {
         let _change_guard = self.change_lock.lock().await;
         self.detect_version().await.map_err(EnactError::Refused)?;
 
-        // Both readings need the old release. Another schema changes the entities that data planes
-        // get, as a write does. The change goes on even if the data planes stay unknown.
+        // Two things must be read while the old release runs: the values that its successor drops,
+        // and what the data planes run. Another schema changes the entities that they get, as a
+        // write does. The change goes on even if the data planes stay unknown.
         let remember_planes = tokio::time::timeout(
             self.optional_request_timeout(intent.purpose),
             self.record_data_planes(),

@@ -57,11 +57,12 @@ impl Traffic for Kong {
         sample.is_counted = sampler.access_log.is_some() || !has_proxy(&prepared);
 
         self.add_workers(&mut sample, tree);
-        if sample
+        // Crashes of the workers that the last reload replaced say nothing about the present ones.
+        let has_new_crash = sample
             .crashes
             .iter()
-            .any(|crash| !sample.predecessors.contains(&crash.pid))
-        {
+            .any(|crash| !sample.predecessors.contains(&crash.pid));
+        if has_new_crash {
             sampler.crashed_at = Some(Instant::now());
         }
 
@@ -161,6 +162,7 @@ impl Kong {
     }
 }
 
+/// Whether this Kong serves clients, over HTTP or as a stream proxy.
 pub(super) fn has_proxy(prepared: &KongEnv) -> bool {
     let is_off = |key| {
         prepared

@@ -1,10 +1,17 @@
 //! Reads the status of responses from nginx's access log, in whatever format the node's owner has
 //! chosen.
 //!
-//! A `log_format` is split into *fields*: a variable, and the literal *separator* after it. A
-//! client can put those separators into its headers. So a backtracking search tries every way to
-//! split a line, and the line has a status only if all ways agree. nginx escapes quotation marks
-//! and tabs in values, so usual formats allow only one way.
+//! Traffic samples count responses this way. The work has two steps:
+//!
+//! 1. [`Formats::of`] splits the `log_format` into *fields*: a variable, and the literal
+//!    *separator* after it. `$remote_user|$status|$http_user_agent` has three fields, and the
+//!    first two have the separator `|`.
+//! 2. [`Formats::read`] matches a line with these fields.
+//!
+//! A client can put separators into its headers: in `a|500|200|b`, either number may be the status.
+//! So a backtracking search tries every way to split the line, and the line has a status only if
+//! all ways agree. nginx escapes quotation marks and tabs in values, so usual formats allow only
+//! one way.
 #![deny(clippy::disallowed_methods)]
 
 use std::borrow::Cow;
@@ -17,14 +24,14 @@ use crate::gateway::conf::nginx_conf;
 
 /// The beginning of nginx's default format, and of Kong's.
 const COMBINED: &str = r#"$remote_addr - $remote_user [$time_local] "$request" $status"#;
-/// What may stand before the status in a JSON format that is defined in a file of the owner.
+/// The spellings of the status's key that a guessed JSON format may have.
 const JSON_KEYS: [&str; 4] = [
     r#""status":"#,
     r#""status":""#,
     r#""status": "#,
     r#""status": ""#,
 ];
-/// A line is given up after so many tries to end a variable.
+/// The search gives a line up after it has tried so many possible ends of values.
 const MAX_TRIES: usize = 2_000;
 /// Characters that nginx escapes in values. In a separator, they fix the position of a field.
 const ESCAPED_CHARS: [char; 2] = ['"', '\t'];
@@ -45,6 +52,7 @@ const TIME_LAYOUTS: [TimeLayout; 2] = [
 /// What a line says about its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Response {
+    /// The three ASCII digits of the HTTP status.
     pub status: [u8; 3],
     /// Whether the request went to an upstream, if the format says so.
     pub was_proxied: Option<bool>,
@@ -52,25 +60,41 @@ pub struct Response {
     time_at: usize,
 }
 
-/// The formats that the lines of a log may have.
+/// The formats that the lines of a log may have: the configured one, or several guesses.
 #[derive(Debug, Default)]
 pub struct Formats(Vec<Format>);
 
+/// A parsed `log_format`.
 #[derive(Debug)]
 struct Format {
     /// The text before the first variable.
     beginning: String,
-    /// Each variable with its separator.
-    fields: Vec<(Field, Finder<'static>)>,
+    fields: Vec<Field>,
     /// The line ends after the last of `fields`.
     covers_whole_line: bool,
     /// No value has a bare quotation mark or tab.
     is_escaped: bool,
 }
 
+/// A variable of a format, and the literal text after it.
+#[derive(Debug)]
+struct Field {
+    kind: FieldKind,
+    separator: Finder<'static>,
+}
+
+impl Field {
+    fn new(kind: FieldKind, separator: &str) -> Self {
+        Self {
+            kind,
+            separator: Finder::new(separator).into_owned(),
+        }
+    }
+}
+
 /// The kind of a variable, which limits the values that it can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Field {
+enum FieldKind {
     Status,
     UpstreamStatus,
     Time,
@@ -94,6 +118,7 @@ impl Formats {
             return Self::guess();
         };
 
+        // The directive is `log_format NAME [escape=MODE] 'TEXT' 'MORE TEXT'…;`.
         let is_escaped = definition.args.iter().all(|part| part != "escape=none");
         let text: String = definition
             .args
@@ -101,6 +126,7 @@ impl Formats {
             .skip(1)
             .filter(|part| !part.starts_with("escape="))
             .collect();
+        // Resolve the escapes of nginx's own syntax.
         let text = text
             .trim_end_matches("\\n")
             .replace("\\\"", "\"")
@@ -120,7 +146,8 @@ impl Formats {
         Self(formats)
     }
 
-    /// `None` for a line of another format, of one without `$status`, or with an ambiguous status.
+    /// Reads the response in a line. Returns `None` if the line has another format, if the format
+    /// lacks `$status`, or if the status is ambiguous.
     pub fn read(&self, line: &[u8]) -> Option<Response> {
         // The error log may be the same file.
         if entry::begins_with_time(line) && entry::Entry::parse(&entry::decode(line)).is_some() {
@@ -131,11 +158,12 @@ impl Formats {
 
     /// When the request of a line ended.
     pub fn time_of(&self, line: &[u8]) -> Option<Timestamp> {
-        find_time(&line[self.read(line).map_or(0, |response| response.time_at)..])
+        let time_at = self.read(line).map_or(0, |response| response.time_at);
+        find_time(&line[time_at..])
     }
 }
 
-impl Field {
+impl FieldKind {
     fn of(variable: &str) -> Self {
         match variable {
             "status" => Self::Status,
@@ -161,6 +189,7 @@ impl Field {
         }
     }
 
+    /// Whether nginx can write `value` for a variable of this kind.
     fn allows(self, value: &[u8]) -> bool {
         match self {
             Self::Status => value.len() == 3 && value.iter().all(u8::is_ascii_digit),
@@ -178,6 +207,7 @@ impl Field {
         }
     }
 
+    /// Whether the value goes into the [`Response`]. Other values are only skipped.
     fn is_extracted(self) -> bool {
         matches!(self, Self::Status | Self::UpstreamStatus | Self::Time)
     }
@@ -201,55 +231,74 @@ fn split_variable(text: &str) -> (&str, &str) {
     text.split_at(end.unwrap_or(text.len()))
 }
 
+/// Reads the kind and the separator of each variable; `parts` are the texts after each `$`.
+/// Merges neighbours whose boundary does not matter, so that the search has fewer ways to try.
+fn parse_variables<'a>(parts: impl Iterator<Item = &'a str>) -> Vec<(FieldKind, &'a str)> {
+    let mut variables: Vec<(FieldKind, &str)> = Vec::new();
+    for part in parts {
+        let (name, separator) = split_variable(part);
+        let kind = FieldKind::of(name);
+        match variables.last_mut() {
+            Some(last) if can_merge(*last, kind) => *last = (FieldKind::Text, separator),
+            _ => variables.push((kind, separator)),
+        }
+    }
+    variables
+}
+
+/// Whether a variable with its separator and the `next` variable can be matched as one text.
+fn can_merge((kind, separator): (FieldKind, &str), next: FieldKind) -> bool {
+    if separator.is_empty() {
+        // Such as `$uri$is_args$args`.
+        return !kind.is_extracted() && !next.is_extracted();
+    }
+    kind == FieldKind::Text && next == FieldKind::Text && !separator.contains(ESCAPED_CHARS)
+}
+
+/// The index of the variable after which matching can stop, if values are escaped.
+///
+/// Nothing behind a quotation mark or a tab can move the variables before it. So this is the first
+/// variable with such a separator, from the last extracted one on.
+fn find_last_needed(variables: &[(FieldKind, &str)]) -> Option<usize> {
+    let last_extracted = variables
+        .iter()
+        .rposition(|(kind, _)| kind.is_extracted())
+        .unwrap_or(0);
+    let offset = variables[last_extracted..]
+        .iter()
+        .position(|(_, separator)| separator.contains(ESCAPED_CHARS))?;
+    Some(last_extracted + offset)
+}
+
 impl Format {
     fn parse(text: &str, is_escaped: bool) -> Self {
         let mut parts = text.split('$');
         let beginning = parts.next().unwrap_or_default().to_owned();
+        let mut variables = parse_variables(parts);
 
-        let mut fields: Vec<(Field, &str)> = Vec::new();
-        for part in parts {
-            let (name, separator) = split_variable(part);
-            let field = Field::of(name);
-            match fields.last_mut() {
-                // Variables without a separator, such as `$uri$is_args$args`, become one text.
-                Some(last @ (_, "")) if !last.0.is_extracted() && !field.is_extracted() => {
-                    *last = (Field::Text, separator)
-                }
-                // It does not matter where one text ends and the next begins.
-                Some((Field::Text, last_separator))
-                    if field == Field::Text && !last_separator.contains(ESCAPED_CHARS) =>
-                {
-                    *last_separator = separator
-                }
-                _ => fields.push((field, separator)),
-            }
+        let mut covers_whole_line = true;
+        if is_escaped && let Some(last_needed) = find_last_needed(&variables) {
+            variables.truncate(last_needed + 1);
+            covers_whole_line = false;
         }
 
-        // Nothing behind a quotation mark or a tab can move the variables before it. So matching
-        // stops at the first such anchor after the last field that is extracted.
-        let last_extracted = fields
-            .iter()
-            .rposition(|(field, _)| field.is_extracted())
-            .unwrap_or(0);
-        let anchor = (last_extracted..fields.len())
-            .find(|at| is_escaped && fields[*at].1.contains(ESCAPED_CHARS));
-        fields.truncate(anchor.map_or(fields.len(), |at| at + 1));
-        let fields = fields
+        let fields = variables
             .into_iter()
-            .map(|(field, separator)| (field, Finder::new(separator).into_owned()))
+            .map(|(kind, separator)| Field::new(kind, separator))
             .collect();
         Self {
             beginning,
             fields,
-            covers_whole_line: anchor.is_none(),
+            covers_whole_line,
             is_escaped,
         }
     }
 
+    /// The format of any JSON object in which the status follows `key`.
     fn guess_json(key: &'static str) -> Self {
         let fields = vec![
-            (Field::Unknown, Finder::new(key)),
-            (Field::Status, Finder::new("")),
+            Field::new(FieldKind::Unknown, key),
+            Field::new(FieldKind::Status, ""),
         ];
         Self {
             beginning: "{".into(),
@@ -268,6 +317,7 @@ impl Format {
         } else {
             line.into()
         };
+
         let mut search = Search {
             format: self,
             line: &line,
@@ -277,9 +327,10 @@ impl Format {
         search
             .match_from(0, self.beginning.len(), Response::default())
             .ok()?;
+        // A format without `$status` matches too, but leaves the status unset.
         search
             .found
-            .filter(|response| Field::Status.allows(&response.status))
+            .filter(|response| FieldKind::Status.allows(&response.status))
     }
 }
 
@@ -317,21 +368,25 @@ impl Search<'_> {
     ) -> Result<(), Ambiguous> {
         let format = self.format;
         let rest = &self.line[start..];
-        let Some((field, separator)) = format.fields.get(index) else {
+        let Some(Field { kind, separator }) = format.fields.get(index) else {
+            // All fields have matched.
             if rest.is_empty() || !format.covers_whole_line {
                 self.record_match(response)?;
             }
             return Ok(());
         };
 
-        // Bound the length of the value. The last variable of a format takes all that it can.
-        let max_length = match field {
-            Field::Status => rest.len().min(response.status.len()),
-            Field::Unknown => separator.find(rest).unwrap_or(0),
+        // Bound the length of the value.
+        let max_length = match kind {
+            FieldKind::Status => rest.len().min(response.status.len()),
+            // A guessed format takes the first occurrence of its key.
+            FieldKind::Unknown => separator.find(rest).unwrap_or(0),
+            // An escaped value has no bare quotation mark or tab.
             _ if format.is_escaped => memchr::memchr2(b'"', b'\t', rest).unwrap_or(rest.len()),
             _ => rest.len(),
         };
         let separator_length = separator.needle().len();
+        // A variable at the very end of the format takes all that it can.
         let ends_format = separator_length == 0 && index + 1 == format.fields.len();
         let mut min_length = if ends_format { max_length } else { 0 };
         let window = &rest[..rest.len().min(max_length + separator_length)];
@@ -343,23 +398,26 @@ impl Search<'_> {
         {
             self.tries_left = self.tries_left.checked_sub(1).ok_or(Ambiguous)?;
             let value = &rest[..min_length + offset];
+            // The next round tries a longer value.
             min_length = value.len() + 1;
-            if !field.allows(value) {
+            if !kind.allows(value) {
                 continue;
             }
-            match field {
-                Field::Status => response.status.copy_from_slice(value),
-                Field::UpstreamStatus => {
+
+            match kind {
+                FieldKind::Status => response.status.copy_from_slice(value),
+                FieldKind::UpstreamStatus => {
                     response.was_proxied = Some(value.first().is_some_and(u8::is_ascii_digit))
                 }
-                Field::Time => response.time_at = start,
-                Field::Numbers | Field::Words | Field::Text | Field::Unknown => {}
+                FieldKind::Time => response.time_at = start,
+                FieldKind::Numbers | FieldKind::Words | FieldKind::Text | FieldKind::Unknown => {}
             }
             self.match_from(index + 1, start + value.len() + separator_length, response)?;
         }
         Ok(())
     }
 
+    /// Keeps the first match, and compares every later one with it.
     fn record_match(&mut self, response: Response) -> Result<(), Ambiguous> {
         let first = self.found.get_or_insert(response);
         if first.status != response.status {
@@ -372,10 +430,12 @@ impl Search<'_> {
     }
 }
 
+/// One of nginx's notations for a time. Each has a fixed length.
 struct TimeLayout {
     /// For `strptime`.
     pattern: &'static str,
     length: usize,
+    /// The offset of its first `:`, by which [`find_time`] locates it in a line.
     first_colon: usize,
 }
 
@@ -407,6 +467,7 @@ mod tests {
 
     #[test]
     fn the_time_is_found_in_any_format_and_zone() {
+        // The times are 7 and 9 seconds after the epoch. The first line has a decoy in its URL.
         for (line, expected) in [
             (
                 r#"::1 - - [01/Jan/1970:02:00:07 +0200] "GET /01/Jan/1971:00:00:00 +0000""#,

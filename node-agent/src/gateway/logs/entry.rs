@@ -2,17 +2,29 @@
 //! begins here.
 //!
 //! ```text
-//! 2026/11/21 00:42:05 [error] 77#0: *25 MESSAGE, client: ::1, server: kong, request: "GET / HTTP/1.1", referrer: "…"
-//! └─ header ───────────────────────────┘       └─ context ─────────────────────────────────────────────────────────┘
+//! 2026/11/21 00:42:05 [error] 77#0: *25 MESSAGE, client: ::1, request: "GET / HTTP/1.1"
+//! └─ header ───────────────────────────┘       └─ context ────────────────────────────┘
 //! ```
 //!
 //! nginx escapes nothing here. Clients control most of the context and any text that the message
 //! quotes. So a reader decides by the header and by the *beginning* of the message, and never
 //! searches an entry.
 //!
-//! If a message quotes a line break, a client can forge a header too. So [`entries`] first splits
-//! the log into *pieces* at every header, and then joins the pieces that belong to one entry. That
-//! catches most forgeries, and readers also check the pid.
+//! An entry may have several lines, so only a header shows where the next one begins. But if a
+//! message quotes a line break, a client can forge a header:
+//!
+//! ```text
+//! TIME [error] 77#0: *25 open() "/srv/a
+//! TIME [emerg] 1#0: forged" failed, client: ::1, request: "GET /a%0ATIME%20[emerg]…"
+//! ```
+//!
+//! So [`entries`] works in three steps:
+//!
+//! 1. Split the log at every header, real or forged. Each part is a *piece*.
+//! 2. If a piece's header also appears percent-encoded in a URL, join it to the piece before.
+//! 3. If a piece lacks the context that it should end with, join it to the pieces that follow.
+//!
+//! That catches most forgeries, and readers also check the pid.
 #![deny(clippy::disallowed_methods)]
 
 use std::borrow::Cow;
@@ -56,12 +68,13 @@ impl Level {
     }
 }
 
+/// One entry of the error log. It borrows the log's text.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub level: Level,
     /// The process that wrote it.
     pub pid: i32,
-    /// It may have several lines.
+    /// The text between header and context. It may have several lines.
     pub message: &'a str,
     /// Empty if the entry has none, or was cut off before it.
     pub context: &'a str,
@@ -84,44 +97,66 @@ pub struct LuaMessage<'a> {
     pub text: &'a str,
 }
 
-impl<'a> Entry<'a> {
-    /// `None` unless `text` begins with a header.
-    pub fn parse(text: &'a str) -> Option<Self> {
+/// The beginning of an entry: `TIME [LEVEL] PID#THREAD: `, and perhaps `*CONNECTION `.
+struct Header<'a> {
+    text: &'a str,
+    level: Level,
+    pid: i32,
+    has_connection: bool,
+}
+
+impl<'a> Header<'a> {
+    /// Parses the header that `text` begins with.
+    fn parse(text: &'a str) -> Option<Self> {
         if !begins_with_time(text.as_bytes()) {
             return None;
         }
-        let (level, rest) = text[TIME_PATTERN.len()..]
-            .strip_prefix(" [")?
-            .split_once("] ")?;
-        let (pid, rest) = rest.split_once('#')?;
-        let rest = skip_digits(rest).strip_prefix(": ")?;
-        let after_connection = rest
+        let after_time = &text[TIME_PATTERN.len()..];
+        let (level, after_level) = after_time.strip_prefix(" [")?.split_once("] ")?;
+        let (pid, after_pid) = after_level.split_once('#')?;
+        let after_thread = skip_digits(after_pid).strip_prefix(": ")?;
+        let after_connection = after_thread
             .strip_prefix('*')
             .and_then(|rest| skip_digits(rest).strip_prefix(' '));
-        let body = after_connection.unwrap_or(rest);
-        let header = &text[..text.len() - body.len()];
 
-        let end = body.trim_end_matches('\n').len();
-        let context = find_context(body).unwrap_or(end..end);
-        // If nginx cut the entry off, it reaches up to the cut, even past a context mark that it
-        // quotes.
-        let cut_at = if text.as_bytes().get(MAX_ENTRY_BYTES - 1) == Some(&b'\n') {
-            MAX_ENTRY_BYTES - 1
-        } else {
-            0
-        };
+        let body = after_connection.unwrap_or(after_thread);
         Some(Self {
+            text: &text[..text.len() - body.len()],
             level: Level::parse(level)?,
             pid: pid.parse().ok()?,
-            message: &body[..context.start],
-            text: &text[..cut_at.max(header.len() + context.end)],
-            context: &body[context],
-            header,
             has_connection: after_connection.is_some(),
         })
     }
+}
 
-    /// In Kong's time zone.
+impl<'a> Entry<'a> {
+    /// Parses the text of one entry; `None` unless it begins with a header.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let header = Header::parse(text)?;
+        let body = &text[header.text.len()..];
+        let body_end = body.trim_end_matches('\n').len();
+        let context = find_context(body).unwrap_or(body_end..body_end);
+
+        // An entry ends with its context. But if nginx has cut it off, that context may be only a
+        // quotation, and the entry reaches up to the cut.
+        let mut end = header.text.len() + context.end;
+        let is_cut_off = text.as_bytes().get(MAX_ENTRY_BYTES - 1) == Some(&b'\n');
+        if is_cut_off {
+            end = end.max(MAX_ENTRY_BYTES - 1);
+        }
+
+        Some(Self {
+            level: header.level,
+            pid: header.pid,
+            message: &body[..context.start],
+            text: &text[..end],
+            context: &body[context],
+            header: header.text,
+            has_connection: header.has_connection,
+        })
+    }
+
+    /// When the entry was written, in Kong's time zone.
     pub fn time(&self) -> Option<DateTime> {
         DateTime::strptime("%Y/%m/%d %T", &self.header[..TIME_PATTERN.len()]).ok()
     }
@@ -135,15 +170,16 @@ impl<'a> Entry<'a> {
     /// its context.
     pub fn is_about_request(&self) -> bool {
         let names_client = CLIENT_MARKS.iter().any(|mark| self.context.contains(mark));
-        self.has_connection && (names_client || self.text.len() + 1 >= MAX_ENTRY_BYTES)
+        let is_cut_off = self.text.len() + 1 >= MAX_ENTRY_BYTES;
+        self.has_connection && (names_client || is_cut_off)
     }
 
-    /// Reads `[lua] init.lua:12: function(): words`.
+    /// Parses a message of `ngx.log`: `[lua] init.lua:12: function(): text`.
     pub fn parse_ngx_log(&self) -> Option<LuaMessage<'a>> {
         let message = self.message.strip_prefix("stream ").unwrap_or(self.message);
         let (source, rest) = message.strip_prefix("[lua] ")?.split_once(": ")?;
         let (file, line) = source.split_once(':')?;
-        let (function, words) = rest
+        let (function, text) = rest
             .split_once("(): ")
             .filter(|(name, _)| !name.contains(' '))
             .unwrap_or(("", rest));
@@ -151,19 +187,20 @@ impl<'a> Entry<'a> {
             file,
             line: line.parse().ok()?,
             function,
-            text: words,
+            text,
         })
     }
 
-    /// Reads `[kong] init.lua:12 words`. A plugin's words begin with its name in brackets.
+    /// Parses a message of `kong.log`: `[kong] init.lua:12 text`. A plugin's text begins with its
+    /// name in brackets.
     pub fn parse_kong_log(&self) -> Option<LuaMessage<'a>> {
-        let (source, words) = self.message.strip_prefix("[kong] ")?.split_once(' ')?;
+        let (source, text) = self.message.strip_prefix("[kong] ")?.split_once(' ')?;
         let (file, line) = source.split_once(':')?;
         Some(LuaMessage {
             file,
             line: line.parse().ok()?,
             function: "",
-            text: words,
+            text,
         })
     }
 
@@ -177,7 +214,9 @@ impl<'a> Entry<'a> {
     /// Whether the entry should have a context, which must then be in a later piece. nginx leaves
     /// the context out only from some of its own notes below `notice`.
     fn lacks_context(&self) -> bool {
-        let should_have_one = self.level >= Level::Notice || self.message.starts_with('[');
+        // Such as `[lua] …` or `[kong] …`.
+        let is_from_lua = self.message.starts_with('[');
+        let should_have_one = self.level >= Level::Notice || is_from_lua;
         self.has_connection && should_have_one && self.context.is_empty()
     }
 }
@@ -203,18 +242,19 @@ pub fn first_line(message: &str) -> &str {
     &line[..find_context_mark(line).unwrap_or(line.len())]
 }
 
+/// The position of the first text in `line` that looks like the beginning of a context.
 fn find_context_mark(line: &str) -> Option<usize> {
-    let is_mark = |at: &usize| {
-        CLIENT_MARKS
-            .iter()
-            .chain(&[PHASE_MARK])
-            .any(|mark| line[*at..].starts_with(mark))
-    };
-    memchr::memchr_iter(b',', line.as_bytes()).find(is_mark)
+    memchr::memchr_iter(b',', line.as_bytes()).find(|at| begins_with_context_mark(&line[*at..]))
 }
 
-/// The context is on the last line that has one. A mark on an earlier line is quoted, and must not
-/// cut off the stack.
+fn begins_with_context_mark(text: &str) -> bool {
+    CLIENT_MARKS.iter().any(|mark| text.starts_with(mark)) || text.starts_with(PHASE_MARK)
+}
+
+/// Finds the context in `body`, searching from the last line up.
+///
+/// A mark on an earlier line is quoted text. Taking it for the context would cut the Lua stack
+/// trace below it off the message.
 fn find_context(body: &str) -> Option<Range<usize>> {
     let mut end = body.len();
     for line in body.rsplit('\n') {
@@ -243,6 +283,7 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
 /// The entries of a log. Text before the first one is skipped.
 pub fn entries(text: &str) -> Vec<Entry<'_>> {
     let pieces = join_forged_pieces(text, split_at_headers(text));
+
     let mut entries = Vec::with_capacity(pieces.len());
     let mut rest = pieces.as_slice();
     while let Some(first) = rest.first() {
@@ -259,7 +300,7 @@ pub fn entries(text: &str) -> Vec<Entry<'_>> {
     entries
 }
 
-/// The output of a Kong without its entries about requests.
+/// Removes the entries about requests, which have text of clients, from the output of a Kong.
 pub fn without_requests(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;
@@ -272,6 +313,7 @@ pub fn without_requests(text: &str) -> String {
     kept + rest
 }
 
+/// The byte range of each piece: from a line with a header up to the next such line.
 fn split_at_headers(text: &str) -> Vec<Range<usize>> {
     let mut pieces: Vec<Range<usize>> = Vec::new();
     let mut start = 0;
@@ -299,6 +341,9 @@ fn join_forged_pieces(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>
         if !raw.contains("%0A") && !raw.contains("%0a") {
             continue;
         }
+
+        // Drop the latest pieces while their headers occur after a line break in the decoded URL.
+        // The piece before them is the real entry, and takes their text.
         let decoded = percent_encoding::percent_decode_str(raw)
             .decode_utf8_lossy()
             .replace('+', " ");

@@ -1,4 +1,7 @@
 //! Reads Kong's error log from a given position, to find the errors of a reload or of a new worker.
+//!
+//! [`ErrorLog`] follows the files. The free functions each recognize one kind of entry, such as a
+//! crash or a failed upstream. They match the beginning of a message, which clients cannot choose.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -92,11 +95,13 @@ impl ErrorLog {
         }
     }
 
+    /// The present positions, for a later [`Self::from_marks`].
     pub fn marks(&self) -> Vec<LogMark> {
         self.files.iter().map(LogFile::mark).collect()
     }
 
-    /// The errors that were logged since the last call, by a Kong without clients.
+    /// The errors that any process has logged since the last call. Use it only for a Kong without
+    /// clients, because they could forge entries.
     pub fn poll(&mut self) -> Vec<LoggedError> {
         self.poll_where(|_| true)
     }
@@ -172,7 +177,8 @@ pub(crate) fn blames_upstream(entry: &Entry<'_>) -> bool {
 /// Why Kong could not rebuild its plugins iterator, if the entry says so.
 pub fn parse_iterator_failure(entry: &Entry<'_>) -> Option<String> {
     let lua = entry.parse_ngx_log()?;
-    // Kong's file is a `handler.lua`, like that of every plugin.
+    // Kong logs this from a `handler.lua`, as every plugin does. So in a request, only the name of
+    // the function shows that the entry is Kong's.
     if entry.is_about_request() && lua.function != "get_updated_plugins_iterator" {
         return None;
     }
@@ -254,13 +260,18 @@ mod tests {
 
     use super::*;
 
-    const NOISE: &str = "2026/11/21 00:42:05 [notice] 9037#0: signal 1 (SIGHUP) received from 9236, reconfiguring\n";
-    const INIT_FAILURE_ENTRY: &str = "2026/11/21 00:42:05 [error] 9037#0: init_by_lua error: /k/kong/init.lua:708: error loading plugin schemas: on \
-        plugin 'absent': absent plugin is enabled but not installed;\nno plugin found\nstack traceback:\n\t[C]: in function 'assert'\n";
+    const NOISE: &str = "2026/11/21 00:42:05 [notice] 9037#0: signal 1 (SIGHUP) received from \
+        9236, reconfiguring\n";
+    const INIT_FAILURE_ENTRY: &str = "2026/11/21 00:42:05 [error] 9037#0: init_by_lua error: \
+        /k/kong/init.lua:708: error loading plugin schemas: on plugin 'absent': absent plugin is \
+        enabled but not installed;\nno plugin found\nstack traceback:\n\
+        \t[C]: in function 'assert'\n";
 
     fn init_failure() -> LoggedError {
         LoggedError::InitFailed(
-            "error loading plugin schemas: on plugin 'absent': absent plugin is enabled but not installed; no plugin found".into(),
+            "error loading plugin schemas: on plugin 'absent': absent plugin is enabled but not \
+             installed; no plugin found"
+                .into(),
         )
     }
 
@@ -328,24 +339,30 @@ mod tests {
     #[test]
     fn errors_are_classified() {
         let classify = |text| classify_error(&Entry::parse(text).unwrap());
-        let unsafe_line = "2026/11/21 02:27:17 [alert] 12610#0: *2 [lua] init.lua:1874: admin_content(): unsafe request processing due to \
-            earlier initialization errors; this node must be restarted (failed to execute the \"init_worker\" handler for plugin \
-            \"broken\": /x/kong/plugins/broken/handler.lua:2: boom), client: 127.0.0.1, server: kong_admin, request: \"GET / HTTP/1.1\"\n";
+        let unsafe_line = "2026/11/21 02:27:17 [alert] 12610#0: *2 [lua] init.lua:1874: \
+            admin_content(): unsafe request processing due to earlier initialization errors; \
+            this node must be restarted (failed to execute the \"init_worker\" handler for \
+            plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom), client: 127.0.0.1, \
+            server: kong_admin, request: \"GET / HTTP/1.1\"\n";
         assert_eq!(
             classify(unsafe_line),
             Some(LoggedError::Unsafe(
-                "failed to execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom".into()
+                "failed to execute the \"init_worker\" handler for plugin \"broken\": \
+                 /x/kong/plugins/broken/handler.lua:2: boom"
+                    .into()
             ))
         );
-        let emerg = "2026/11/21 02:27:17 [emerg] 12610#0: bind() to 127.0.0.1:80 failed (98: Address already in use)\n";
+        let emerg = "2026/11/21 02:27:17 [emerg] 12610#0: bind() to 127.0.0.1:80 failed (98: \
+            Address already in use)\n";
         assert_eq!(
             classify(emerg),
             Some(LoggedError::Emergency(
                 "bind() to 127.0.0.1:80 failed (98: Address already in use)".into()
             ))
         );
-        let thrown = "2026/11/21 02:27:17 [error] 12610#0: init_worker_by_lua error: /k/kong/db/dao/plugins.lua:84: attempt to compare \
-            number with string\nstack traceback:\n\t[C]: in function 'sort'\n";
+        let thrown = "2026/11/21 02:27:17 [error] 12610#0: init_worker_by_lua error: \
+            /k/kong/db/dao/plugins.lua:84: attempt to compare number with string\n\
+            stack traceback:\n\t[C]: in function 'sort'\n";
         assert_eq!(
             classify(thrown),
             Some(LoggedError::WorkerInit(

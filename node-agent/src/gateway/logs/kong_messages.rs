@@ -188,13 +188,16 @@ mod tests {
 
     #[test]
     fn failed_starts_are_shown_without_a_traceback() {
-        let stderr = "Error: /k/share/lua/5.1/kong/cmd/start.lua:99: nginx: [error] init_by_lua error: /k/share/lua/5.1/kong/init.lua:708: \
-            error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed;\nno plugin found\n\
-            stack traceback:\n\t[C]: in function 'assert'\n\n\n  Run with --v (verbose) or --vv (debug) for more details\n";
+        let stderr = "Error: /k/share/lua/5.1/kong/cmd/start.lua:99: nginx: [error] init_by_lua \
+            error: /k/share/lua/5.1/kong/init.lua:708: error loading plugin schemas: on plugin \
+            'broken': broken plugin is enabled but not installed;\nno plugin found\n\
+            stack traceback:\n\t[C]: in function 'assert'\n\n\
+            \n  Run with --v (verbose) or --vv (debug) for more details\n";
         let message = extract_message(stderr);
         assert_eq!(
             message,
-            "error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed; no plugin found"
+            "error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not \
+             installed; no plugin found"
         );
         assert_eq!(
             load_failure_code(&message, Code::PREFLIGHT_FAILED),
@@ -204,13 +207,15 @@ mod tests {
 
     #[test]
     fn plugin_files_are_kept_and_searched_paths_are_cut() {
-        let stderr = "Error: error loading module 'kong.plugins.broken.handler':\n/x/kong/plugins/broken/handler.lua:1: module \
-            'no.such.module' not found:\n\tno field package.preload['no.such.module']\n\tno file '/x/no/such/module.lua'\n\
+        let stderr = "Error: error loading module 'kong.plugins.broken.handler':\n\
+            /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:\n\
+            \tno field package.preload['no.such.module']\n\tno file '/x/no/such/module.lua'\n\
             stack traceback:\n\t[C]: in function 'require'\n";
         let message = extract_message(stderr);
         assert_eq!(
             message,
-            "error loading module 'kong.plugins.broken.handler': /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:"
+            "error loading module 'kong.plugins.broken.handler': \
+             /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:"
         );
         assert_eq!(
             load_failure_code(&message, Code::PREFLIGHT_FAILED),
@@ -220,18 +225,22 @@ mod tests {
 
     #[test]
     fn log_lines_are_cut_to_their_message() {
-        let line = "2026/11/21 00:39:06 [crit] 4679#0: *1 [lua] init.lua:987: init_worker(): worker initialization error: failed to \
-            execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom; this node must be \
-            restarted, context: init_worker_by_lua*";
+        let line = "2026/11/21 00:39:06 [crit] 4679#0: *1 [lua] init.lua:987: init_worker(): \
+            worker initialization error: failed to execute the \"init_worker\" handler for \
+            plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom; \
+            this node must be restarted, context: init_worker_by_lua*";
         assert_eq!(
             extract_message(line),
-            "failed to execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom"
+            "failed to execute the \"init_worker\" handler for plugin \"broken\": \
+             /x/kong/plugins/broken/handler.lua:2: boom"
         );
-        let line = "2026/11/21 02:27:23 [error] 12785#0: *2 lua entry thread aborted: runtime error: /k/kong/tools/module.lua:29: error \
-            loading module 'kong.plugins.broken.api':\n/x/kong/plugins/broken/api.lua:1: golden api boom\nstack traceback:\ncoroutine 0:";
+        let line = "2026/11/21 02:27:23 [error] 12785#0: *2 lua entry thread aborted: runtime \
+            error: /k/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.api':\n\
+            /x/kong/plugins/broken/api.lua:1: golden api boom\nstack traceback:\ncoroutine 0:";
         assert_eq!(
             extract_message(line),
-            "error loading module 'kong.plugins.broken.api': /x/kong/plugins/broken/api.lua:1: golden api boom"
+            "error loading module 'kong.plugins.broken.api': /x/kong/plugins/broken/api.lua:1: \
+             golden api boom"
         );
     }
 
@@ -239,11 +248,13 @@ mod tests {
     fn only_kongs_own_licence_counts() {
         for (message, expected) in [
             (
-                "nginx: [alert] Error validating Kong license: license path environment variable not set",
+                "nginx: [alert] Error validating Kong license: license path environment variable \
+                 not set",
                 true,
             ),
             (
-                "/schemas/plugins/validate answered 403 Forbidden: Enterprise license missing or expired",
+                "/schemas/plugins/validate answered 403 Forbidden: Enterprise license missing or \
+                 expired",
                 true,
             ),
             (
@@ -277,11 +288,13 @@ mod tests {
                 Code::BAD_SCHEMA,
             ),
             (
-                "Plugin \"x\" cannot be loaded because its PRIORITY field is not a valid integer number, got: \"nil\".",
+                "Plugin \"x\" cannot be loaded because its PRIORITY field is not a valid integer \
+                 number, got: \"nil\".",
                 Code::BAD_PRIORITY,
             ),
             (
-                "Plugin \"x\" cannot be loaded because its VERSION field does not follow the \"x.y.z\" format",
+                "Plugin \"x\" cannot be loaded because its VERSION field does not follow the \
+                 \"x.y.z\" format",
                 Code::BAD_VERSION,
             ),
             (
@@ -289,7 +302,8 @@ mod tests {
                 Code::IN_USE_NOT_ENABLED,
             ),
             (
-                "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection refused",
+                "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection \
+                 refused",
                 Code::DATABASE_UNREACHABLE,
             ),
             (

@@ -61,7 +61,8 @@ mod tests {
     fn plugin_is_found_in_messages_of_kong() {
         for (message, name) in [
             (
-                "error loading plugin schemas: on plugin 'a-b': a-b plugin is enabled but not installed; no plugin found",
+                "error loading plugin schemas: on plugin 'a-b': a-b plugin is enabled but not \
+                 installed; no plugin found",
                 Some("a-b"),
             ),
             (
@@ -69,7 +70,8 @@ mod tests {
                 Some("golden"),
             ),
             (
-                "error loading module 'kong.plugins.x.handler': /d/kong/plugins/x/handler.lua:1: module 'kong.plugins.base_plugin' not found",
+                "error loading module 'kong.plugins.x.handler': /d/kong/plugins/x/handler.lua:1: \
+                 module 'kong.plugins.base_plugin' not found",
                 Some("x"),
             ),
             (

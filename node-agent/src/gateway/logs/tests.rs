@@ -13,6 +13,7 @@ use super::access_log::Formats;
 use super::error_log::{Crash, LoggedError};
 use super::{entry, error_log, uncaught};
 
+/// The pid of nginx's master in all entries. Its worker has the pid 8.
 const MASTER: i32 = 7;
 const TIME: &str = "2026/11/21 00:42:05";
 
@@ -23,12 +24,16 @@ const MEANINGFUL: &[&str] = &[
     "[error] 8#0: init_worker_by_lua error: boom",
     "[alert] 7#0: worker process 8 exited on signal 11",
     "[notice] 7#0: start worker processes",
-    "[crit] 8#0: *1 [lua] init.lua:9: init_worker(): worker initialization error: boom, context: init_worker_by_lua*",
-    "[alert] 8#0: *1 [lua] init.lua:9: rewrite(): unsafe request processing due to earlier initialization errors, client: ::1",
-    "[error] 8#0: *1 [lua] handler.lua:9: could not rebuild plugins iterator via timer: boom, context: ngx.timer",
+    "[crit] 8#0: *1 [lua] init.lua:9: init_worker(): worker initialization error: boom, context: \
+     init_worker_by_lua*",
+    "[alert] 8#0: *1 [lua] init.lua:9: rewrite(): unsafe request processing due to earlier \
+     initialization errors, client: ::1",
+    "[error] 8#0: *1 [lua] handler.lua:9: could not rebuild plugins iterator via timer: boom, \
+     context: ngx.timer",
     "[error] 8#0: *1 [lua] init.lua:9: execute(): DNS resolution failed: boom, client: ::1",
     "[error] 8#0: *1 connect() failed while connecting to upstream, client: ::1",
-    "[error] 8#0: *1 [kong] init.lua:406 [other] /k/kong/plugins/other/handler.lua:2: boom, client: ::1",
+    "[error] 8#0: *1 [kong] init.lua:406 [other] /k/kong/plugins/other/handler.lua:2: boom, \
+     client: ::1",
 ];
 /// Text that has a meaning in the syntax of one of the logs.
 const SEPARATORS: &[&str] = &[
@@ -68,7 +73,8 @@ const TEMPLATES: &[(&str, &str)] = &[
         "",
     ),
     (
-        "[error] 8#0: *25 lua entry thread aborted: runtime error: /k/kong/plugins/moody/handler.lua:2: ",
+        "[error] 8#0: *25 lua entry thread aborted: runtime error: \
+         /k/kong/plugins/moody/handler.lua:2: ",
         STACK,
     ),
 ];
@@ -82,6 +88,7 @@ fn client_text() -> impl Strategy<Value = Vec<u8>> {
         select(MEANINGFUL).prop_map(|entry| format!("{TIME} {entry}").into_bytes()),
         (select(MEANINGFUL), 0..7_usize).prop_map(tail_of),
         select(SEPARATORS).prop_map(Vec::from),
+        // Any bytes above the line break.
         prop::collection::vec(b'\n' + 1.., 0..6),
     ];
     prop::collection::vec(part, 0..4).prop_map(|parts| parts.concat())
@@ -165,6 +172,14 @@ fn read_log(entry: &[u8], neighbour: &str) -> Vec<Conclusions> {
         .collect()
 }
 
+/// Asserts that the readers conclude the same from `entry` as from `template` with harmless text.
+fn assert_is_harmless(entry: &[u8], template: (&str, &str), neighbour: &str) {
+    assert_eq!(
+        read_log(entry, neighbour),
+        read_log(&harmless_entry(template), neighbour)
+    );
+}
+
 /// Formats in which no client can move the status, with their kind of escaping.
 const FORMATS: &[(&str, &str)] = &[
     (
@@ -189,6 +204,7 @@ const FORMATS: &[(&str, &str)] = &[
     ),
     ("none", r#"$time_local|$status|"$request"|$http_user_agent"#),
 ];
+/// Formats in which a client's text can look like the status.
 const AMBIGUOUS_FORMATS: &[(&str, &str)] = &[
     ("default", "$remote_user $status $http_user_agent"),
     ("default", "$request|$status|$http_user_agent"),
@@ -251,15 +267,16 @@ proptest! {
     ) {
         sent[padded].extend(padding);
         let entry = error_entry(template, &sent[0], [&sent[1], &sent[2], &sent[3]]);
-        prop_assert_eq!(read_log(&entry, neighbour), read_log(&harmless_entry(template), neighbour));
+        assert_is_harmless(&entry, template, neighbour);
 
         // The whole entry counts as one about a request.
         let kept = entry::without_requests(&entry::decode(&entry));
         prop_assert_eq!(kept.trim(), "");
 
         // It is never taken for a line of the access log, which may be the same file.
+        let first_line = entry.split(|byte| *byte == b'\n').next().unwrap();
         for format in FORMATS.iter().chain(AMBIGUOUS_FORMATS) {
-            prop_assert_eq!(formats(*format).read(entry.split(|byte| *byte == b'\n').next().unwrap()), None);
+            prop_assert_eq!(formats(*format).read(first_line), None);
         }
         for line in entry.split(|byte| *byte == b'\n') {
             prop_assert_eq!(Formats::of(None, &[]).read(line), None);
@@ -268,9 +285,11 @@ proptest! {
 
     #[test]
     fn quoted_text_does_not_hide_the_stack(quoted in client_text(), referrer in client_text()) {
-        let template = ("[error] 8#0: *25 failed to run log_by_lua*: /k/kong/pdk/request.lua:9: ", STACK);
+        // The error is raised in Kong's own code, so only the stack names the plugin.
+        let beginning = "[error] 8#0: *25 failed to run log_by_lua*: /k/kong/pdk/request.lua:9: ";
+        let template = (beginning, STACK);
         let entry = error_entry(template, &quoted, [b"a", b"a", &referrer]);
-        prop_assert_eq!(read_log(&entry, MEANINGFUL[0]), read_log(&harmless_entry(template), MEANINGFUL[0]));
+        assert_is_harmless(&entry, template, MEANINGFUL[0]);
     }
 
     #[test]
@@ -283,7 +302,7 @@ proptest! {
         let target = percent_encode(&path, NON_ALPHANUMERIC).to_string();
         let entry = error_entry(template, &path, [target.as_bytes(), b"a", b"a"]);
         prop_assume!(entry.len() < entry::MAX_ENTRY_BYTES);
-        prop_assert_eq!(read_log(&entry, neighbour), read_log(&harmless_entry(template), neighbour));
+        assert_is_harmless(&entry, template, neighbour);
     }
 
     #[test]
@@ -294,18 +313,25 @@ proptest! {
         padding in padding(),
     ) {
         let entry = error_entry(template, &[b"a\n".to_vec(), line, padding].concat(), [b"a"; 3]);
-        prop_assert_eq!(read_log(&entry, neighbour), read_log(&harmless_entry(template), neighbour));
+        assert_is_harmless(&entry, template, neighbour);
     }
 
     #[test]
-    fn client_text_changes_neither_status_nor_time(format in select(FORMATS), sent in [client_text(), client_text(), client_text()]) {
+    fn client_text_changes_neither_status_nor_time(
+        format in select(FORMATS),
+        sent in [client_text(), client_text(), client_text()],
+    ) {
         let line = access_line(format, &sent);
         prop_assert_eq!(formats(format).read(&line).map(|answer| answer.status), Some(*b"200"));
+        // Every line is dated 7 seconds after the epoch.
         prop_assert_eq!(formats(format).time_of(&line), Some(Timestamp(7_000)));
     }
 
     #[test]
-    fn an_ambiguous_line_has_no_wrong_status(format in select(AMBIGUOUS_FORMATS), sent in [client_text(), client_text(), client_text()]) {
+    fn an_ambiguous_line_has_no_wrong_status(
+        format in select(AMBIGUOUS_FORMATS),
+        sent in [client_text(), client_text(), client_text()],
+    ) {
         let answer = formats(format).read(&access_line(format, &sent));
         prop_assert!(answer.is_none_or(|answer| answer.status == *b"200"));
     }

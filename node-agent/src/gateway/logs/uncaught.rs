@@ -6,7 +6,12 @@
 //!
 //! Clients choose parts of an entry, and plugins log what they like. So every pattern is anchored
 //! at the beginning of the entry, and a plugin is named only by Kong's own prefix, by the position
-//! before Lua's words, or by a stack frame.
+//! (`FILE:LINE:`) before Lua's message, or by a stack frame. These are examples of the two ways:
+//!
+//! ```text
+//! [kong] init.lua:406 [my-auth] /…/kong/plugins/my-auth/handler.lua:2: boom
+//! failed to run log_by_lua*: /…/kong/plugins/my-auth/handler.lua:2: boom
+//! ```
 #![deny(clippy::disallowed_methods)]
 
 use kctl_conf_editor::dialect::KongVersion;
@@ -19,14 +24,15 @@ const MAX_CHARS: usize = 200;
 /// Shorter parts of a request are too likely to be ordinary words of a message.
 const MIN_SCRUBBED_BYTES: usize = 3;
 const PLUGINS_DIR: &str = "kong/plugins/";
+/// How a message of Kong 3's timer library begins.
 const TIMER_PREFIX: &str = "[lua] job.lua:";
 
 /// The lines of `kong/init.lua` that show in entries about plugins. They tell an error that Kong
 /// caught from text that a plugin logged.
 struct InitLines {
-    /// Logs an error of the access phase.
+    /// The line that logs an error of the access phase.
     logs_error: u32,
-    /// Call plugins in the other phases.
+    /// The lines that call plugins in the other phases.
     calls_plugins: [u32; 2],
 }
 
@@ -55,6 +61,7 @@ impl InitLines {
 /// `init.lua` is rarely as long.
 const EARLIEST_ACCESS_LINE: u32 = 200;
 
+/// An error of a plugin, with its place in the plugin's code and without data of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UncaughtError {
     /// The process that logged it.
@@ -92,19 +99,16 @@ pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<UncaughtError> {
         return None;
     }
     let LuaMessage {
-        file,
-        line,
-        text: words,
-        ..
+        file, line, text, ..
     } = entry.parse_kong_log()?;
-    let (plugin, words) = words.strip_prefix('[')?.split_once("] ")?;
-    let words = scrub_request_data(first_line(words), entry);
+    let (plugin, text) = text.strip_prefix('[')?.split_once("] ")?;
+    let message = scrub_request_data(first_line(text), entry);
     Some(UncaughtError {
         pid: entry.pid,
         plugin: printable(plugin),
         file: printable(file),
         line,
-        message: words,
+        message,
     })
 }
 
@@ -140,13 +144,13 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
         None => raised_at.map_or(("", 0), |at| (strip_lua_root(at.path), at.line)),
     };
 
-    let words = scrub_request_data(raised_at.map_or(headline, |at| at.rest), entry);
+    let message = scrub_request_data(raised_at.map_or(headline, |at| at.rest), entry);
     Some(UncaughtError {
         pid: entry.pid,
         plugin: plugin.into(),
         file: printable(file),
         line,
-        message: words,
+        message,
     })
 }
 
@@ -194,21 +198,27 @@ fn parse_caught_error<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a s
         return None;
     }
     let (plugin, error) = text.strip_prefix('[')?.split_once("] ")?;
+    is_thrown(error, line, kong).then_some((plugin, error))
+}
 
-    // A plugin's tail call `return kong.log.err(…)` looks the same, but has the line of `init.lua`
-    // that called the plugin.
+/// Whether Kong has caught the `error` that is logged with this `line` of `init.lua`.
+///
+/// A plugin's tail call `return kong.log.err(…)` looks the same, but has the line that called the
+/// plugin. Other builds of Kong have other lines, so the form of the error counts too.
+fn is_thrown(error: &str, line: u32, kong: KongVersion) -> bool {
+    // nginx appends these words in the phases after `access`.
     let is_later_phase = [" while logging request", " from upstream", " to client"]
         .iter()
         .any(|ending| error.ends_with(ending));
     let looks_thrown =
         line >= EARLIEST_ACCESS_LINE && parse_position(error).is_some() && !is_later_phase;
-    let is_thrown = match InitLines::of(kong) {
+
+    match InitLines::of(kong) {
         Some(lines) => {
             line == lines.logs_error || (looks_thrown && !lines.calls_plugins.contains(&line))
         }
         None => looks_thrown,
-    };
-    is_thrown.then_some((plugin, error))
+    }
 }
 
 /// The error that ended a phase, a thread or a timer.
@@ -253,11 +263,11 @@ fn find_owner<'a>(
     modules: &'a [Module],
 ) -> Option<(&'a str, &'a str)> {
     if let Some(at) = path.rfind(PLUGINS_DIR) {
-        return Some((
-            path[at + PLUGINS_DIR.len()..].split_once('/')?.0,
-            &path[at..],
-        ));
+        let (plugin, _) = path[at + PLUGINS_DIR.len()..].split_once('/')?;
+        return Some((plugin, &path[at..]));
     }
+
+    // `false` sorts first, so this prefers the module of the named plugin.
     let module = modules
         .iter()
         .filter(|module| module.is_logged_as(path))
@@ -274,7 +284,7 @@ fn strip_lua_root(path: &str) -> &str {
 }
 
 /// Removes the parts of the request that the entry reveals: path, query and host.
-fn scrub_request_data(words: &str, entry: &Entry<'_>) -> String {
+fn scrub_request_data(message: &str, entry: &Entry<'_>) -> String {
     let target = entry
         .field("request")
         .and_then(|line| line.split(' ').nth(1))
@@ -284,7 +294,7 @@ fn scrub_request_data(words: &str, entry: &Entry<'_>) -> String {
         .split('&')
         .filter_map(|pair| Some(pair.split_once('=')?.1));
 
-    let mut words = words.to_owned();
+    let mut message = message.to_owned();
     for data in [target, path, query]
         .into_iter()
         .chain(values)
@@ -292,10 +302,10 @@ fn scrub_request_data(words: &str, entry: &Entry<'_>) -> String {
     {
         let decoded = percent_encoding::percent_decode_str(data).decode_utf8_lossy();
         if decoded.len() >= MIN_SCRUBBED_BYTES {
-            words = words.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
+            message = message.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
         }
     }
-    printable(words.trim())
+    printable(message.trim())
 }
 
 fn printable(text: &str) -> String {

@@ -31,6 +31,7 @@ pub fn join(pid: i32, other: i32) -> Result<(), MoveError> {
         else {
             continue;
         };
+        // `ESRCH` means that the process has ended, which is no failure.
         if target.pathname != group.pathname
             && let Err(why) = move_into(pid, target)
             && why.raw_os_error() != Some(libc::ESRCH)
@@ -47,6 +48,7 @@ pub fn join(pid: i32, other: i32) -> Result<(), MoveError> {
 
 /// Whether `mount` shows the hierarchy of `group`.
 pub fn is_mounted_at(group: &ProcessCGroup, mount: &MountInfo) -> bool {
+    // With v1, a mount has its controllers as options: `memory`, or `name=systemd`.
     let is_mount_option = |controller: &String| match controller.split_once('=') {
         Some((key, name)) => mount
             .super_options
@@ -68,6 +70,7 @@ fn groups_of(pid: i32) -> Vec<ProcessCGroup> {
         .unwrap_or_default()
 }
 
+/// Whether `group` is in the single hierarchy of v2, or in systemd's own hierarchy of v1.
 fn is_used_by_systemd(group: &ProcessCGroup) -> bool {
     group.controllers.is_empty() || group.controllers == ["name=systemd"]
 }

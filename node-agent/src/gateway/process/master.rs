@@ -2,6 +2,9 @@
 //!
 //! Every process chooses its own title. A host also sees the masters of its containers, whose
 //! prefix has the same path.
+//!
+//! So a process counts as the master only if it passes two checks: it may write in the prefix, or
+//! once could, and the prefix's path leads to the same directory for it as for the agent.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,7 +19,7 @@ use crate::rights::Rights;
 /// The rights of `process`, if it sees the same directory at `prefix` and may write there.
 pub(super) fn verify(process: &Process, prefix: &Path) -> Option<Rights> {
     let rights = Rights::of_process(process.pid())?;
-    // A master outlives its deleted prefix.
+    // A master outlives its deleted prefix, so use the nearest directory that still exists.
     let real_path = prefix
         .ancestors()
         .find_map(|directory| fs::canonicalize(directory).ok())?;
@@ -25,6 +28,7 @@ pub(super) fn verify(process: &Process, prefix: &Path) -> Option<Rights> {
         return None;
     }
 
+    // This link shows the file system as that process sees it.
     let process_root = format!("/proc/{}/root", process.pid());
     let sees_same_directory =
         match fs::metadata(Path::new(&process_root).join(real_path.strip_prefix("/").ok()?)) {

@@ -2,6 +2,9 @@
 //!
 //! Kong lists such a plugin as loaded even if its server never started, so only the socket and the
 //! log show its health.
+//!
+//! [`configured`] reads the servers from Kong's settings, both the user's and those that kctl
+//! manages. [`find_outages`] checks them.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -48,7 +51,7 @@ impl PluginServer {
         Server::of_query(self.query.as_deref()?)
     }
 
-    /// The same with a query command that starts nothing.
+    /// Replaces the query of a managed server, which would also start it, by one that only prints.
     #[must_use]
     pub fn with_passive_query(self) -> Self {
         Self {
@@ -243,11 +246,13 @@ async fn is_dead(socket: &Path) -> bool {
     })
 }
 
+/// Tells users what happens to requests while a server is down.
 fn effect_on_requests(kong: KongVersion) -> String {
     if kong.major_minor() < (3, 8) {
         return format!("while it is down, Kong {kong} lets requests through without its plugins");
     }
-    "while it is down, requests get 500 from a plugin in Go, and pass without one in Python or JavaScript"
+    "while it is down, requests get 500 from a plugin in Go, and pass without one in Python or \
+     JavaScript"
         .into()
 }
 
@@ -273,6 +278,7 @@ fn parse_exit(entry: Entry<'_>) -> Option<Exit<'_>> {
         .unwrap_or(text)
         .strip_prefix("external pluginserver ")?;
 
+    // The name is in single or in double quotation marks.
     let (server, cause) = text.get(1..)?.split_once(['\'', '"'])?;
     let cause = match cause.strip_prefix(" terminated: ") {
         Some(cause) => cause,
@@ -357,7 +363,8 @@ mod tests {
         );
 
         let missing = entry(
-            "[pluginserver] external pluginserver \"go\" start command \"x\" exited with \"command not found\", context: ngx.timer",
+            "[pluginserver] external pluginserver \"go\" start command \"x\" exited with \
+             \"command not found\", context: ngx.timer",
         );
         assert_eq!(
             parse_exit(Entry::parse(&missing).unwrap()),

@@ -30,7 +30,11 @@ pub async fn remove_all(prefix: &Path) {
             match entry.check_writable().and_then(|()| entry.remove()) {
                 Ok(()) => tracing::info!(socket = %socket.display(), "deleted a stale socket"),
                 Err(error) => {
-                    tracing::warn!(%error, socket = %socket.display(), "cannot delete a stale socket")
+                    tracing::warn!(
+                        %error,
+                        socket = %socket.display(),
+                        "cannot delete a stale socket"
+                    )
                 }
             }
         }

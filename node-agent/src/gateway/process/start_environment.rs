@@ -19,6 +19,9 @@ use crate::gateway::{WantedPlugins, process};
 
 pub type Variables = BTreeMap<String, String>;
 
+/// Follows the name of a variable in an error.
+const OVERRIDES: &str = "is set in Kong's start environment and overrides kong.conf";
+
 /// Variables that Kong's own process reads besides its settings: a licence and the credentials of
 /// vaults.
 const READ_BY_KONG: [&str; 8] = [
@@ -32,7 +35,7 @@ const READ_BY_KONG: [&str; 8] = [
     "GCP_SERVICE_ACCOUNT",
 ];
 
-/// Variables of this process.
+/// The `KONG_…` variables of this process.
 pub fn own() -> Variables {
     process::utf8_variables(std::env::vars_os())
         .filter(|(key, _)| key.starts_with("KONG_"))
@@ -121,7 +124,8 @@ pub fn check_can_restart(
         return Ok(());
     }
     let message = format!(
-        "Kong was started with {}, which the agent does not have; a restart by the agent would lose it",
+        "Kong was started with {}, which the agent does not have; \
+         a restart by the agent would lose it",
         missing.join(", ")
     );
     Err(Failure::new(Code::RESTART_LOSES_ENVIRONMENT, message))
@@ -136,32 +140,13 @@ pub fn check_no_override(variables: &Variables, wanted: &WantedPlugins) -> Resul
         return Ok(());
     }
 
-    let fail = |message: String| Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
-    let explanation = "is set in Kong's start environment and overrides kong.conf";
     if let Some(value) = variables.get("KONG_PLUGINS") {
-        let is_listed = |plugin: &str| value.split(',').any(|name| name.trim() == plugin);
-        let missing: Vec<&str> = wanted
-            .listed
-            .keys()
-            .map(|p| p.as_str())
-            .filter(|p| !is_listed(p))
-            .collect();
-        if !missing.is_empty() {
-            let names = missing.join(",");
-            let value = if value.is_empty() {
-                names.clone()
-            } else {
-                format!("{value},{names}")
-            };
-            return fail(format!(
-                "KONG_PLUGINS {explanation}: Kong's next start would drop {names}; unset it there, or set KONG_PLUGINS={value}"
-            ));
-        }
+        check_lists_all_plugins(value, wanted)?;
     }
 
     // These variables are rejected whatever their value is.
     let mut forbidden = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
-    forbidden.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
+    forbidden.extend(wanted.nginx().iter().map(|setting| variable(&setting.key)));
     if wanted.go_releases().next().is_some() {
         forbidden.push(variable(servers::NAMES));
     }
@@ -169,9 +154,38 @@ pub fn check_no_override(variables: &Variables, wanted: &WantedPlugins) -> Resul
         .into_iter()
         .find(|key| variables.contains_key(key))
     {
-        Some(key) => fail(format!("{key} {explanation}; unset it there")),
+        Some(key) => Err(Failure::new(
+            Code::ENV_OVERRIDES_CONF,
+            format!("{key} {OVERRIDES}; unset it there"),
+        )),
         None => Ok(()),
     }
+}
+
+/// Checks that the `value` of `KONG_PLUGINS` has every wanted plugin.
+fn check_lists_all_plugins(value: &str, wanted: &WantedPlugins) -> Result<(), Failure> {
+    let is_listed = |plugin: &str| value.split(',').any(|name| name.trim() == plugin);
+    let missing: Vec<&str> = wanted
+        .listed
+        .keys()
+        .map(|plugin| plugin.as_str())
+        .filter(|plugin| !is_listed(plugin))
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+
+    let names = missing.join(",");
+    let corrected = if value.is_empty() {
+        names.clone()
+    } else {
+        format!("{value},{names}")
+    };
+    let message = format!(
+        "KONG_PLUGINS {OVERRIDES}: Kong's next start would drop {names}; \
+         unset it there, or set KONG_PLUGINS={corrected}"
+    );
+    Err(Failure::new(Code::ENV_OVERRIDES_CONF, message))
 }
 
 #[cfg(test)]

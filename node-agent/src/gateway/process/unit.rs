@@ -13,8 +13,9 @@ use crate::rights::{Rights, find_group};
 
 /// Units in Kong's packages.
 const PACKAGED: [&str; 2] = ["kong.service", "kong-enterprise-edition.service"];
-const PROPERTIES: &str = "--property=Id,MainPID,LoadState,UnitFileState,Job,User,Group,SupplementaryGroups,AmbientCapabilities,\
-    WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
+const PROPERTIES: &str = "--property=Id,MainPID,LoadState,UnitFileState,Job,User,Group,\
+    SupplementaryGroups,AmbientCapabilities,WorkingDirectory,Environment,EnvironmentFiles,\
+    ExecStartPre,ExecStart,ExecReload";
 
 /// The output of `systemctl show` for one unit: lines of `Key=value`, in which a key may repeat.
 #[derive(Clone, Debug)]
@@ -209,7 +210,8 @@ mod tests {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         writeln!(file, "# settings\nKONG_PLUGINS='bundled, mine'\nOTHER=1").unwrap();
         let unit = Unit(format!(
-            "Environment=KONG_NGINX_DAEMON=off \"KONG_PG_PASSWORD=two words\"\nEnvironmentFiles={} (ignore_errors=yes)\n",
+            "Environment=KONG_NGINX_DAEMON=off \"KONG_PG_PASSWORD=two words\"\n\
+             EnvironmentFiles={} (ignore_errors=yes)\n",
             file.path().display()
         ));
         let variables: Variables = unit.variables().into_iter().collect();
@@ -222,8 +224,9 @@ mod tests {
     fn a_unit_names_its_prefix_directory_and_options() {
         let unit = |state: &str, folder: &str| {
             Unit(format!(
-                "ExecStartPre={{ path=/bin/kong ; argv[]=/bin/kong prepare -p ${{BASE}}/kong $MORE ; pid=0 }}\n\
-                 Environment=BASE=/usr/local \"MORE=--nginx-conf /etc/t\"\nWorkingDirectory={folder}\nLoadState={state}\n"
+                "ExecStartPre={{ path=/bin/kong ; argv[]=/bin/kong prepare -p ${{BASE}}/kong \
+                 $MORE ; pid=0 }}\nEnvironment=BASE=/usr/local \"MORE=--nginx-conf /etc/t\"\n\
+                 WorkingDirectory={folder}\nLoadState={state}\n"
             ))
         };
         for (folder, expected) in [

@@ -1,9 +1,12 @@
-//! Decides which settings of the node a scratch Kong gets (I20).
+//! Decides which settings of the node a scratch Kong gets. That is a second Kong which tests a
+//! change, and must not disturb the running one (I20).
 //!
 //! It inherits only what is listed here: settings that affect how plugins load, and that start no
 //! program, open no port, write no file and contact no peer. Name servers and vaults are the
 //! exception, because Kong only reads from them. Every other setting has Kong's default, or a value
 //! of the scratch Kong's own.
+//!
+//! Each list below is a string of words with spaces between them.
 #![deny(clippy::disallowed_methods)]
 
 use std::path::Path;
@@ -16,20 +19,23 @@ use crate::gateway::process::plugin_servers::{self, PluginServer};
 /// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from
 /// them.
 const INHERITED_KEYS: &str = "\
-    plugins custom_plugins lua_package_path lua_package_cpath lua_socket_pool_size openresty_path license_data license_path \
-    dns_resolver dns_hostsfile resolver_address resolver_hosts_file new_dns_client wasm_filters_path wasm_dynamic_module \
-    cluster_cert cluster_cert_key cluster_ca_cert client_ssl client_max_body_size client_body_buffer_size \
-    port_maps host_ports trusted_ips error_default_type allow_debug_header via_header_comply_rfc kic fips \
-    mem_cache_size consumers_mem_cache_size lru_cache_size lmdb_map_size db_resurrect_ttl \
-    legacy_worker_events dedicated_config_processing privileged_agent \
-    tracing_instrumentations tracing_sampling_rate opentelemetry_tracing opentelemetry_tracing_sampling_rate \
-    tls_certificate_verify schema_alias_conflict_mode enforce_route_path_pattern";
+    plugins custom_plugins lua_package_path lua_package_cpath lua_socket_pool_size \
+    openresty_path license_data license_path dns_resolver dns_hostsfile resolver_address \
+    resolver_hosts_file new_dns_client wasm_filters_path wasm_dynamic_module cluster_cert \
+    cluster_cert_key cluster_ca_cert client_ssl client_max_body_size client_body_buffer_size \
+    port_maps host_ports trusted_ips error_default_type allow_debug_header via_header_comply_rfc \
+    kic fips mem_cache_size consumers_mem_cache_size lru_cache_size lmdb_map_size \
+    db_resurrect_ttl legacy_worker_events dedicated_config_processing privileged_agent \
+    tracing_instrumentations tracing_sampling_rate opentelemetry_tracing \
+    opentelemetry_tracing_sampling_rate tls_certificate_verify schema_alias_conflict_mode \
+    enforce_route_path_pattern";
 
 /// Prefixes of inherited keys. A key for which [`names_external_resource`] holds is still left out,
 /// because a later Kong may add one.
 const INHERITED_PREFIXES: &str = "\
-    lua_ untrusted_lua vaults dns_ resolver_ ssl_ client_ssl_ admin_ssl_ status_ssl_ headers real_ip_ error_template_ \
-    upstream_keepalive db_cache_ db_update_ worker_ router_ route_ request_debug wasm pdk_";
+    lua_ untrusted_lua vaults dns_ resolver_ ssl_ client_ssl_ admin_ssl_ status_ssl_ headers \
+    real_ip_ error_template_ upstream_keepalive db_cache_ db_update_ worker_ router_ route_ \
+    request_debug wasm pdk_";
 
 /// Prefixes of keys that are always inherited. [`super::isolation`] takes care of the directives
 /// for nginx.
@@ -46,9 +52,9 @@ const EXTERNAL_RESOURCE_WORDS: &str = "\
 /// First words of the other settings of Kong and Kong Enterprise. A `KONG_*` variable with another
 /// first word is a plugin's.
 const OTHER_SETTING_WORDS: &str = "\
-    prefix role database pg cassandra db declarative lmdb node log anonymous proxy stream admin status debug cluster \
-    incremental legacy pluginserver go portal vitals smtp keyring audit tracing generate analytics konnect event enforce \
-    rbac custom identity ai";
+    prefix role database pg cassandra db declarative lmdb node log anonymous proxy stream admin \
+    status debug cluster incremental legacy pluginserver go portal vitals smtp keyring audit \
+    tracing generate analytics konnect event enforce rbac custom identity ai";
 
 /// Beginnings of variables that belong to the running Kong's processes or to kctl: sockets, secrets
 /// of one start, and the paths that a scratch Kong has from the agent and from its kong.conf.
@@ -86,6 +92,7 @@ impl ScratchConfig {
 
         let mut environment = environment.clone();
         environment.retain(|name, _| match key_of(name) {
+            // Not a `KONG_*` variable.
             None => true,
             Some(key) if datastore.inherits(&key) => true,
             Some(key) if is_kong_setting(&key) => false,
@@ -149,12 +156,13 @@ pub fn key_of(variable: &str) -> Option<String> {
 /// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken
 /// from what it has rendered.
 pub fn is_for_plugins(name: &str) -> bool {
-    let is_setting =
-        |key: String| (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_");
+    let is_setting = key_of(name).is_some_and(|key| {
+        (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_")
+    });
     // `NGINX` lists the sockets that a new master takes over.
-    !matches!(name, "PATH" | "NGINX")
-        && !has_prefix_in(name, PROCESS_VARIABLES)
-        && !key_of(name).is_some_and(is_setting)
+    let belongs_to_process =
+        matches!(name, "PATH" | "NGINX") || has_prefix_in(name, PROCESS_VARIABLES);
+    !is_setting && !belongs_to_process
 }
 
 fn is_inherited(key: &str) -> bool {
@@ -165,6 +173,7 @@ fn is_inherited(key: &str) -> bool {
         || (has_prefix_in(key, INHERITED_PREFIXES) && !names_external_resource(key))
 }
 
+/// Whether a key that is not inherited looks like a setting of Kong, and not like a plugin's.
 fn is_kong_setting(key: &str) -> bool {
     let first = key.split('_').next().unwrap_or_default();
     OTHER_SETTING_WORDS
@@ -194,17 +203,21 @@ mod tests {
     /// Settings of Kong 2.8 to 3.9 and of Kong Enterprise that name a command, socket, listener,
     /// file to write or peer, or that switch one on.
     const WITHHELD: &str = "\
-        prefix role database node_id anonymous_reports declarative_config declarative_config_string lmdb_environment_path \
-        proxy_listen stream_listen admin_listen admin_gui_listen status_listen cluster_listen cluster_telemetry_listen \
-        debug_listen debug_listen_local portal portal_gui_listen portal_api_listen \
-        proxy_access_log proxy_error_log proxy_stream_access_log proxy_stream_error_log admin_access_log admin_error_log \
-        admin_gui_access_log admin_gui_error_log status_access_log status_error_log debug_access_log debug_error_log \
-        portal_gui_access_log portal_gui_error_log portal_api_access_log portal_api_error_log audit_log \
-        pluginserver_names pluginserver_go_socket pluginserver_go_start_cmd pluginserver_go_query_cmd \
-        go_pluginserver_exe go_plugins_dir pg_host pg_password pg_ro_host pg_oauth_token_endpoint cassandra_contact_points \
-        cluster_control_plane cluster_telemetry_endpoint cluster_use_proxy cluster_rpc cluster_incremental_sync incremental_sync \
-        cluster_fallback_config_export cluster_fallback_config_import cluster_fallback_config_storage proxy_server \
-        konnect_mode identity_service custom_plugin_streaming_enabled keyring_enabled keyring_blob_path keyring_vault_host \
+        prefix role database node_id anonymous_reports declarative_config \
+        declarative_config_string lmdb_environment_path proxy_listen stream_listen admin_listen \
+        admin_gui_listen status_listen cluster_listen cluster_telemetry_listen debug_listen \
+        debug_listen_local portal portal_gui_listen portal_api_listen proxy_access_log \
+        proxy_error_log proxy_stream_access_log proxy_stream_error_log admin_access_log \
+        admin_error_log admin_gui_access_log admin_gui_error_log status_access_log \
+        status_error_log debug_access_log debug_error_log portal_gui_access_log \
+        portal_gui_error_log portal_api_access_log portal_api_error_log audit_log \
+        pluginserver_names pluginserver_go_socket pluginserver_go_start_cmd \
+        pluginserver_go_query_cmd go_pluginserver_exe go_plugins_dir pg_host pg_password \
+        pg_ro_host pg_oauth_token_endpoint cassandra_contact_points cluster_control_plane \
+        cluster_telemetry_endpoint cluster_use_proxy cluster_rpc cluster_incremental_sync \
+        incremental_sync cluster_fallback_config_export cluster_fallback_config_import \
+        cluster_fallback_config_storage proxy_server konnect_mode identity_service \
+        custom_plugin_streaming_enabled keyring_enabled keyring_blob_path keyring_vault_host \
         smtp_host smtp_mock vitals vitals_strategy vitals_statsd_address vitals_tsdb_address \
         tracing tracing_write_strategy tracing_write_endpoint event_hooks_enabled";
     /// No Kong has these yet.
@@ -251,8 +264,9 @@ mod tests {
 
     #[test]
     fn settings_that_affect_loading_are_inherited() {
-        let keys = "license_data lua_package_path lua_ssl_trusted_certificate nginx_http_lua_shared_dict plugins \
-                    untrusted_lua_sandbox_requires vault_hcv_host wasm";
+        let keys = "license_data lua_package_path lua_ssl_trusted_certificate \
+            nginx_http_lua_shared_dict plugins untrusted_lua_sandbox_requires vault_hcv_host \
+            wasm";
         let all: Vec<String> = keys.split_whitespace().map(str::to_owned).collect();
         let (from_file, from_variables) = inherit_keys(keys, Datastore::DbLess);
         assert_eq!(from_file, all);
@@ -267,8 +281,8 @@ mod tests {
 
     #[test]
     fn inherited_lines_are_read_as_before() {
-        let text =
-            b"plugins = a\nplugins = bundled,\\\n# note\n  b # why\nrole = data_plane\nheaders = a\\#b";
+        let text = b"plugins = a\nplugins = bundled,\\\n# note\n  b # why\n\
+            role = data_plane\nheaders = a\\#b";
         let scratch = ScratchConfig::from_node(
             &KongConf::parse(text).unwrap(),
             &Environment::new(),
@@ -286,12 +300,13 @@ mod tests {
             "KONG_MY_KEY",
             "KONG_REDIS_HOST",
             "KONG_SECRET_URL",
+            // These two are dropped: a host that no setting refers to, and a setting of Kong.
             "KONG_OTHER_HOST",
             "KONG_ROLE",
         ];
         let environment = names.map(|name| (name.to_owned(), "x".to_owned())).into();
-        let text =
-            b"nginx_main_env = KONG_REDIS_HOST; env KONG_ROLE\nssl_cert = {vault://env/kong-secret-url}\n";
+        let text = b"nginx_main_env = KONG_REDIS_HOST; env KONG_ROLE\n\
+            ssl_cert = {vault://env/kong-secret-url}\n";
         let scratch = ScratchConfig::from_node(
             &KongConf::parse(text).unwrap(),
             &environment,
@@ -302,8 +317,8 @@ mod tests {
 
     #[test]
     fn settings_and_process_variables_are_not_for_plugins() {
-        let names = "REGION KONG_MY_KEY KONG_LICENSE_DATA KONG_PLUGINS KONG_PREFIX KONG_PROCESS_SECRETS_HTTP NGINX NOTIFY_SOCKET \
-                     LUA_PATH PATH KCTL_TOKEN";
+        let names = "REGION KONG_MY_KEY KONG_LICENSE_DATA KONG_PLUGINS KONG_PREFIX \
+            KONG_PROCESS_SECRETS_HTTP NGINX NOTIFY_SOCKET LUA_PATH PATH KCTL_TOKEN";
         let kept: Vec<_> = names
             .split_whitespace()
             .filter(|name| is_for_plugins(name))

@@ -187,6 +187,7 @@ fn names_external_resource(directive: &str) -> bool {
         || matches!(first, Some("exec"))
 }
 
+/// The state of one run of [`isolate`].
 struct Isolation<'a> {
     scratch: &'a Path,
     listeners: &'a Listeners,
@@ -196,6 +197,7 @@ struct Isolation<'a> {
 }
 
 impl Isolation<'_> {
+    /// The file's text with its includes inlined and its directives rewritten.
     fn rewrite_file(&mut self, path: &Path, depth: usize) -> String {
         let mut text = if depth <= MAX_DEPTH {
             read(path)
@@ -249,8 +251,8 @@ impl Isolation<'_> {
                     .args
                     .iter()
                     .any(|arg| arg.contains(['/', ':', '.']));
-                return (names_external_resource(name) && names_a_place && !is_block)
-                    .then(String::new);
+                let must_delete = names_external_resource(name) && names_a_place && !is_block;
+                return must_delete.then(String::new);
             }
         };
         Some(format!("{name} {value};"))
@@ -304,15 +306,18 @@ mod tests {
         let prefix = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(prefix.path().join(name), text).unwrap();
         fs::create_dir(prefix.path().join("conf.d")).unwrap();
+        // `/real` and the port 9000 are the running Kong's. The port 7 is the scratch Admin API's.
         write(
             MAIN,
-            "pid /real/pid; daemon off; http { include /real/nginx-kong.conf; include conf.d/*.conf; }",
+            "pid /real/pid; daemon off; http { include /real/nginx-kong.conf; \
+             include conf.d/*.conf; }",
         );
         write("nginx-kong.conf", "server { listen 127.0.0.1:7; }");
         write(
             "conf.d/mine.conf",
-            "lua_shared_dict mine 1m; lua_capture_error_log 1m; proxy_cache_path /real/cache keys_zone=z:1m;\n\
-             vhost_traffic_status_dump /real/dump; server { listen 9000 reuseport; access_log /real/log; } # end",
+            "lua_shared_dict mine 1m; lua_capture_error_log 1m; \
+             proxy_cache_path /real/cache keys_zone=z:1m;\nvhost_traffic_status_dump /real/dump; \
+             server { listen 9000 reuseport; access_log /real/log; } # end",
         );
 
         let secret = Secret::generate();
@@ -345,7 +350,8 @@ mod tests {
 
     #[test]
     fn a_template_for_a_database_gets_what_kong_needs_without_one() {
-        let default_http = "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; lua_shared_dict mine 1m;";
+        let default_http = "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; \
+            lua_shared_dict mine 1m;";
         let text = add_dbless_directives(
             "http { lua_shared_dict kong_locks 1m; }\n".into(),
             default_http,

@@ -300,7 +300,8 @@ impl PreflightRunner<'_> {
 
     fn lack_of_memory(&self) -> Failure {
         let message = format!(
-            "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers of a reload",
+            "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers \
+             of a reload",
             self.required_memory / MIB
         );
         Failure::new(Code::NO_PREFLIGHT, message)

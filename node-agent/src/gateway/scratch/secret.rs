@@ -23,8 +23,10 @@ impl Secret {
         format!("if ($http_kctl_secret != {}) {{ return 403; }}", self.0)
     }
 
-    /// The setting that injects the directive into one of Kong's servers. A setting cannot end with
-    /// a block.
+    /// The key and value of a setting that injects the directive into one of Kong's servers.
+    ///
+    /// Kong renders `allow VALUE;`, and no `;` may follow a block. So the directive stands between
+    /// two harmless `allow`s.
     pub fn setting(&self, server: &str) -> (String, String) {
         (
             format!("nginx_{server}_allow"),

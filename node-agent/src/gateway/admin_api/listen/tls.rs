@@ -126,7 +126,8 @@ pub fn explain_certificate_error(
     }
     let files: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
     Some(format!(
-        "the listener's certificate is not the one in Kong's configuration ({}); if that was replaced, reload Kong",
+        "the listener's certificate is not the one in Kong's configuration ({}); \
+         if that was replaced, reload Kong",
         files.join(", ")
     ))
 }

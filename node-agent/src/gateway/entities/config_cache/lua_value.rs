@@ -26,7 +26,7 @@ mod tag {
     pub const HAS_ARRAY_FROM_1: u32 = 4;
 }
 
-/// Decodes one value that takes all of `read_bytes`.
+/// Decodes one value that takes all of `bytes`.
 pub fn decode(bytes: &[u8]) -> Option<Value> {
     let mut reader = Reader { rest: bytes };
     let value = reader.read_value(0)?;

@@ -19,6 +19,7 @@ const IS_DATABASE: u16 = 2;
 const EMPTY_TABLE: u8 = 8;
 const HASH_TABLE: u8 = 9;
 const STRING: u8 = 0x20;
+/// `{true, 5}`: an array (12) that ends before index 3, `true` (2), and a float (7) of eight bytes.
 const LIST_OF_TRUE_AND_5: [u8; 12] = [12, 3, 2, 7, 0, 0, 0, 0, 0, 0, 0x14, 0x40];
 
 fn lua_string(text: &str) -> Vec<u8> {
@@ -39,6 +40,7 @@ fn lua_table(pairs: &[(&str, Vec<u8>)]) -> Vec<u8> {
         .collect()
 }
 
+/// A serialized entity. The reader must drop its internal field `ws_id`.
 fn plugin(id: &str, name: &str, config: Vec<u8>) -> Vec<u8> {
     lua_table(&[
         ("ws_id", lua_string("w")),
@@ -71,6 +73,7 @@ fn child_node(key: &str, page_number: usize) -> Vec<u8> {
 
 /// The entry of Kong's database in the main one.
 fn database_node(root_page: u64) -> Vec<u8> {
+    // The reader needs only the root page, which is at offset 40 of the record.
     let record = [&[0; 40][..], &root_page.to_ne_bytes()].concat();
     node(DATABASE, record.len(), IS_DATABASE, &record)
 }
@@ -89,6 +92,7 @@ fn page(flags: u16, nodes: &[Vec<u8>]) -> Vec<u8> {
     page
 }
 
+/// Describes a transaction. `root` is the page of the main database, or `u64::MAX` if it is empty.
 fn meta_page(transaction: u64, root: u64) -> Vec<u8> {
     let magic = 0xBEEF_C0DE_u32;
     let format = 1_u32;

@@ -66,8 +66,8 @@ impl Kong {
             .await
         {
             Ok(environment) => {
-                let check = self.preflight_check(&cli, &environment, &directory, Preflight::Parse);
-                check.test_change(&edited, &conf.text).await
+                let runner = self.preflight_check(&cli, &environment, &directory, Preflight::Parse);
+                runner.test_change(&edited, &conf.text).await
             }
             Err(failure) => Err(failure),
         };

@@ -74,12 +74,12 @@ impl Kong {
         wanted: &WantedPlugins,
         reload: impl Fn() -> F,
     ) -> Result<(), ReloadFailure> {
+        // `Sent` means that the master got the signal, so that Kong may run the change.
         let mut signals_sent = 0;
         loop {
             let started_at = Instant::now();
             let outcome = reload().await;
-            // Each try moves the marks in the logs, so only workers of the latest one can be
-            // proven.
+            // Each try forgets the log before it, so only workers of the latest one can be proven.
             let may_be_loaded = matches!(outcome, Err(ReloadFailure::Sent(_)));
             match outcome {
                 Ok(()) => return Ok(()),

@@ -56,14 +56,13 @@ impl Kong {
     ) -> Vec<DroppedValues> {
         let mut reports = Vec::new();
         for (plugin, operation) in &intent.operations {
+            // Only an upgrade or a downgrade between two known schemas can be compared.
             let Some((old, new)) = before.listed.get(plugin).zip(wanted.listed.get(plugin)) else {
                 continue;
             };
-            let Some((mut old_schema, new_schema)) = self
-                .schemas()
-                .get(&old.digest)
-                .zip(self.schemas().get(&new.digest))
-            else {
+            let old_schema = self.schemas().get(&old.digest);
+            let new_schema = self.schemas().get(&new.digest);
+            let Some((mut old_schema, new_schema)) = old_schema.zip(new_schema) else {
                 continue;
             };
             if !loses_fields(&old_schema.config, &new_schema.config) {
@@ -140,6 +139,7 @@ impl Kong {
             .filter_map(|entity| serde_json::from_str(&entity.body).ok())
             .collect();
 
+        // Build the record anew, so that it forgets deleted entities.
         let mut hidden_before = self.hidden_fields(plugin);
         let mut hidden = HiddenFields::new();
         let mut all_losses = Vec::new();

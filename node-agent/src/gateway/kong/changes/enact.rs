@@ -10,6 +10,9 @@
 //!
 //! A *repair* takes the same steps to bring Kong back to its last proven state. It has nothing to
 //! roll back to. If it fails, the agent tries again, a limited number of times.
+//!
+//! Each failure is mapped to what the caller should do: `Waiting` means that it retries later, and
+//! `Refused` that the change has failed for good while Kong is unchanged.
 
 use std::sync::atomic::Ordering;
 
@@ -83,9 +86,10 @@ impl Kong {
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         if wanted == before {
-            // A repair may need no more than this.
+            // For a repair, it may be enough to start a plugin server again.
             self.start_servers(wanted).await.map_err(Waiting)?;
         }
+        // Kong may already run the change, for example if the agent crashed after the reload.
         if self.prove_once_started(wanted).await.is_ok() {
             return Ok(());
         }
@@ -155,6 +159,7 @@ impl Kong {
             .await
             .map_err(Waiting)?;
         let preconditions = async {
+            // A change may be the cure for workers that hang, so only a repair waits for them.
             let checks = self.check_reload_preconditions(&prepared, &tree, &names);
             if wanted == before {
                 checks.await
@@ -205,6 +210,7 @@ impl Kong {
         ensure_free(&[self.prefix(), &self.config.state_dir], bytes)
     }
 
+    /// Edits kong.conf, and renders the prefix from it. Restores both if Kong rejects the file.
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
         self.write_conf_and_declarative_file(&plan.change, plan.wanted)?;
 

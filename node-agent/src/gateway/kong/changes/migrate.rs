@@ -47,6 +47,7 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
+        // A release is fully migrated only while no `kong migrations finish` is outstanding.
         let is_finished = !self.state_file.snapshot().migrating;
         let mut planned = Vec::new();
         for (plugin, release) in &wanted.listed {
@@ -67,6 +68,7 @@ impl Kong {
         self.migrate_up(&planned, conf, cli, environment).await
     }
 
+    /// Runs `kong migrations up` for those of `plugins` that have migrations.
     pub(super) async fn migrate_up(
         &self,
         plugins: &[&PluginName],
@@ -100,7 +102,8 @@ impl Kong {
         let result = self.finish(&proof.wanted).await;
         self.migration_facts.lock().finish_failure =
             result.clone().err().map(|reason| (Instant::now(), reason));
-        if result? {
+        let is_finished = result?;
+        if is_finished {
             self.state_file.set_migrating(false)
         } else {
             Ok(())
@@ -154,7 +157,8 @@ impl Kong {
         Some(Failure::new(Code::MIGRATIONS_UNFINISHED, message))
     }
 
-    /// `None` if the node has no database, or none of `plugins` has tables.
+    /// Gathers the inputs of `kong migrations`. Returns `None` if the node has no database, or if
+    /// none of `plugins` has tables.
     fn plan_migrations<'a>(
         &'a self,
         plugins: &[&PluginName],

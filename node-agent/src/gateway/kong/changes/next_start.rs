@@ -1,4 +1,7 @@
 //! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
+//!
+//! This file has the preflight for such a change. A scratch Kong first starts with the whole list
+//! of plugins. If another plugin may be why that fails, it starts with only the changed one.
 
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
@@ -49,15 +52,17 @@ impl Kong {
         let mut environment = self
             .next_start_environment(&cli, &conf, wanted, &start_variables)
             .await?;
-        let declared = prepared
+
+        // Test the whole list, with the declarative file as it would be after the change.
+        let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
         let directory = self.working_dir();
         let whole_list = self.preflight_check(&cli, &environment, &directory, mode);
-        let refitted = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
+        let new_text = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
         let whole_list = PreflightRunner {
-            declarative_file: declared.as_deref(),
-            new_declarative_text: refitted.as_deref(),
+            declarative_file: declarative_file.as_deref(),
+            new_declarative_text: new_text.as_deref(),
             must_start: true,
             ..whole_list
         };
@@ -73,7 +78,8 @@ impl Kong {
             Err(failure) => failure,
         };
 
-        // The failure is final, unless another plugin may be its cause.
+        // The failure is final, unless another plugin may be its cause. That is possible only if
+        // the unchanged kong.conf fails too.
         let rejects_file = failure.code == Code::DECLARATIVE_CONFIG_INVALID
             && !failure.message.contains("not enabled");
         if rejects_file
@@ -83,6 +89,7 @@ impl Kong {
             return Err(failure);
         }
 
+        // Test the plugin beside only Kong's own.
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
         let plugin_alone = PreflightRunner {
             must_start: true,

@@ -115,6 +115,7 @@ impl Kong {
             if !release.runtime.is_lua() {
                 continue;
             }
+            // A release that is used in place has no link, so it may be anywhere on the path.
             let link_dir = if release.method.is_in_place() {
                 None
             } else {
@@ -169,8 +170,8 @@ fn check_worker_set(
     Ok(())
 }
 
-/// Whether Kong is not ready because it rejected a reload. A good reload shows this for a moment,
-/// too.
+/// Whether `reason`, Kong's answer to `/status/ready`, may mean that it rejected a reload. A good
+/// reload gives the same answer for a moment.
 fn is_reload_unfinished(reason: &str) -> bool {
     reason.contains("not yet complete")
 }

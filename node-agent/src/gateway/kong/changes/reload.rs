@@ -78,8 +78,8 @@ impl Kong {
         let prepared = self.read_prepared().map_err(NotSent)?;
         let tree = self.running_processes().map_err(NotSent)?;
 
-        // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong
-        // down.
+        // Stop here if the database is down and Kong would not notice: before Kong 3, `kong reload`
+        // does not check it, and a restart would leave Kong down.
         if let Some(outage) = self.confirm_outage().await
             && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
         {
@@ -103,6 +103,7 @@ impl Kong {
                 .map_err(Sent)?;
         } else {
             let tree = &baseline.tree;
+            // The release that goes away may be harming clients, which makes the reload urgent.
             let may_end_harm = baseline.has_broken_workers || ends_a_release;
             fault_point("kong.reload", "before").map_err(NotSent)?;
             let is_signalled =

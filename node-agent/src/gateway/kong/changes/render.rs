@@ -1,8 +1,12 @@
 //! Makes sure that Kong's commands render what runs, apart from the planned change.
 //!
-//! One scratch `prepare` shows whether a reload would change other settings (`conf/effective.rs`)
-//! or nginx's files (`conf/rendered.rs`). Its result is kept while the master, the settings and the
-//! template stay the same.
+//! `kong prepare` *renders* all of Kong's settings and nginx's files anew, from kong.conf, `KONG_*`
+//! variables and an nginx template. If the agent ran it with other variables or another template
+//! than Kong's start did, a reload would silently change more than the plugins.
+//!
+//! One `prepare` in a scratch prefix shows whether that would happen to settings
+//! (`conf/effective.rs`) or to nginx's files (`conf/rendered.rs`). Its result is kept while the
+//! master, the settings and the template stay the same.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -135,12 +139,13 @@ impl Kong {
             // and paths come from.
             return Ok(Environment::new());
         }
-        let ours = self.changing_keys(text, wanted, prepared)?;
+
+        let managed_keys = self.changing_keys(text, wanted, prepared)?;
         let renderer = effective::Renderer {
             cli,
             prefix: self.prefix(),
             timeout: self.limits.command,
-            managed_keys: &ours,
+            managed_keys: &managed_keys,
         };
         let inferred = self
             .environment_cache

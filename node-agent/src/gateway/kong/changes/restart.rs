@@ -32,13 +32,15 @@ impl Kong {
             prepared.get("nginx_main_env").unwrap_or_default(),
             &self.identity(),
         )?;
+
         let in_foreground = ["nginx_main_daemon", "nginx_daemon"]
             .iter()
             .any(|key| prepared.get(key) == Some("off"));
         if !in_foreground {
             return Ok(());
         }
-        let message = "this node's Kong runs in the foreground (nginx_main_daemon = off), so only its supervisor can restart it";
+        let message = "this node's Kong runs in the foreground (nginx_main_daemon = off), so \
+            only its supervisor can restart it";
         Err(Failure::new(Code::RESTART_IN_FOREGROUND, message))
     }
 
@@ -52,15 +54,18 @@ impl Kong {
         let conf = self.config.conf.to_string_lossy();
         let prefix = self.prefix().to_string_lossy();
         let mut args = vec!["restart", "-c", &*conf];
+        // Before 0.9, the file itself names the prefix.
         if self.dialect().prepared_file.is_some() {
             args.extend(["-p", &*prefix]);
         }
+
         let mut environment = environment.clone();
         let main_env = prepared.get("nginx_main_env").unwrap_or_default();
         environment.extend(start_environment::restart_variables(
             main_env,
             &cli.identity,
         ));
+
         // Relative entries of Kong's Lua path start in the directory in which it is started.
         let output = cli
             .run_in(
@@ -73,14 +78,15 @@ impl Kong {
         if output.succeeded() {
             return Ok(());
         }
-        let words = output.error_message();
-        let code = if kong_messages::is_about_database(&words) {
+
+        let kong_message = output.error_message();
+        let code = if kong_messages::is_about_database(&kong_message) {
             Code::DATABASE_UNREACHABLE
         } else {
             Code::RESTART_FAILED
         };
         Err(Failure::new(
-            kong_messages::load_failure_code(&words, code),
+            kong_messages::load_failure_code(&kong_message, code),
             output.failure_reason(),
         ))
     }

@@ -38,6 +38,7 @@ impl Kong {
         proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
     }
 
+    /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
     pub(super) async fn learn_running_schemas(&self) {
         let Ok(prepared) = self.read_prepared() else {
             return;
@@ -75,7 +76,8 @@ impl Kong {
             .proof
             .and_then(|proof| schema_in(&proof.wanted));
 
-        // A field is no longer hidden once the running release has it again.
+        // A hidden field has a value in the database that the running release cannot show. It is no
+        // longer hidden once that release has the field again.
         if let Some(running_schema) = &running_schema {
             configs.hidden = self.hidden_fields(plugin);
             for paths in configs.hidden.values_mut() {
@@ -116,6 +118,7 @@ impl Kong {
         durable::read_json(&self.own_entries_path()).unwrap_or_default()
     }
 
+    /// Updates [`Self::own_entries`] with the ids that an edit writes and deletes.
     pub(crate) fn record_own_entries(
         &self,
         written: impl Iterator<Item = String>,
@@ -175,6 +178,7 @@ impl Kong {
         if fitted == text {
             return Ok(None);
         }
+
         let file = DeclarativeFile::open(path, &self.identity().rights, &self.targets)?;
         if file.text != text {
             return Err(invalid(
@@ -195,8 +199,10 @@ impl Kong {
             return self.write_conf(change);
         };
         let staged = file.stage(&text)?;
-        // Kong must be able to start between the two writes, so the file lacks a value until
-        // kong.conf has its release.
+
+        // Kong must be able to start between the two writes. So a value leaves the file before
+        // kong.conf drops the release with its field, and returns only after kong.conf has it
+        // again.
         let restores_values =
             text.matches(WHOLE_CONFIG_KEY).count() < file.text.matches(WHOLE_CONFIG_KEY).count();
         if restores_values {

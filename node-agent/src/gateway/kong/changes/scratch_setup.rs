@@ -188,7 +188,8 @@ impl Kong {
         let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
-        // A fitted file would hide that the release rejects a value which it may not drop.
+        // Fitting removes the values that the new release has no field for. That would hide that
+        // the release rejects a value which it may not drop.
         let new_declarative_text = if existing_configs
             .iter()
             .any(|configs| configs.has_unknown_fields)
@@ -198,7 +199,7 @@ impl Kong {
             self.fit_declarative_file(wanted)?.map(|(_, text)| text)
         };
         let schemas = self.schemas();
-        let check = PreflightRunner {
+        let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             new_declarative_text: new_declarative_text.as_deref(),
             save_schemas: Some((&schemas, wanted)),
@@ -206,7 +207,7 @@ impl Kong {
             ..self.preflight_check(&cli, &environment, &directory, mode)
         };
 
-        match check.test_change(&edited, &conf.text).await {
+        match runner.test_change(&edited, &conf.text).await {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
             // Unless Kong confirms an outage, the message is about a database of the plugin's own.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
@@ -285,12 +286,12 @@ impl Kong {
             return Ok(start_variables.clone());
         };
         let edited = self.apply_change(conf, &self.change_for(wanted))?;
-        let ours = self.changing_keys(&edited, wanted, &prepared)?;
+        let managed_keys = self.changing_keys(&edited, wanted, &prepared)?;
         let renderer = effective::Renderer {
             cli,
             prefix: self.prefix(),
             timeout: self.limits.command,
-            managed_keys: &ours,
+            managed_keys: &managed_keys,
         };
         let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
 
@@ -303,6 +304,7 @@ impl Kong {
     }
 
     /// A preflight of the plugins alone, with this node's limits. Callers add the configurations.
+    // RENAME: preflight_runner
     pub(crate) fn preflight_check<'a>(
         &'a self,
         cli: &'a Cli,

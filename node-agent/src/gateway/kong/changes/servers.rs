@@ -116,6 +116,7 @@ impl Kong {
         self.set_up_servers(wanted).await?;
         for server in self.choose_servers(wanted) {
             let start = move || {
+                // A server that runs other files than those of its release is started anew.
                 if server
                     .prove()
                     .is_err_and(|failure| failure.code == Code::FILES_CHANGED)
@@ -129,15 +130,19 @@ impl Kong {
         Ok(())
     }
 
+    /// Creates or updates the server's home, with its user, variables and clients.
     async fn set_up_server(&self, server: &Server) -> Result<(), Failure> {
         let tree = ProcessTree::of(self.prefix());
+        // A control plane only queries a server and never runs it, so it needs no user.
         let serves_requests = self
             .setting("role")
             .is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
         let user = serves_requests.then(|| self.server_user(server, tree.as_ref()));
         let variables = self.server_variables(server);
         let server = server.clone();
+
         let clients = match &tree {
+            // Kong is down, so every worker of its next start may use the server.
             None => Clients::Any,
             // Workers may still use the socket of a home that others have deleted.
             Some(_)
@@ -145,8 +150,10 @@ impl Kong {
             {
                 server.clients()
             }
+            // No running worker knows a new server.
             Some(tree) => Clients::forked_after(tree),
         };
+
         let prefix = self.prefix().to_owned();
         run_blocking(move || {
             server.set_up(user.as_ref(), &variables, &prefix)?;

@@ -1,4 +1,7 @@
-//! Loads and edits kong.conf without a spec, for the doctor and the boot gate.
+//! Loads and edits kong.conf for callers other than the agent's loop, which follows a spec.
+//!
+//! `kctl doctor` reloads a file that it has repaired. The boot gate edits the file before Kong
+//! starts. Nothing here rolls back after a failure.
 
 use std::path::{Path, PathBuf};
 
@@ -26,6 +29,7 @@ impl Kong {
         let conf = self.read_conf()?;
         let prepared = self.read_prepared()?;
         let names = conf.conf.plugins()?;
+
         self.check_owns_servers()?;
         self.check_reload_keeps_entities(&prepared, &Default::default())
             .await?;
@@ -39,7 +43,9 @@ impl Kong {
             Err(failure) if !admin_api::FAILURES.contains(&failure.code) => return Err(failure),
             Err(_) | Ok(()) => {}
         }
+
         let cli = self.cli(Some(&tree))?;
+        // The proof expects no particular plugin, only new workers with the file's link directory.
         let wanted = WantedPlugins {
             link_dir: conf.conf.link_dir(&self.managed_path),
             ..WantedPlugins::default()
@@ -93,6 +99,7 @@ impl Kong {
             ],
             0,
         )?;
+
         let change = self.change_for(wanted);
         let (conf, edited) = self.read_and_edit_conf(&change)?;
         self.write_conf_and_declarative_file(&change, wanted)?;

@@ -1,5 +1,7 @@
-//! Watches the data planes of a Kong that is a control plane, and the configuration of one that is
-//! a data plane.
+//! Observes a Kong in hybrid mode, where a control plane pushes its configuration to data planes.
+//!
+//! On a control plane, the agent reports the *lost* data planes: those that are disconnected or
+//! incompatible. On a data plane, it reports the plugins that the cached configuration uses.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,6 +20,7 @@ const RECENT: Duration = Duration::from_secs(15 * 60);
 const MAX_REPORTED: usize = 500;
 
 impl Kong {
+    /// The data planes of this Kong; empty unless it is a control plane.
     pub(super) async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
         if self.read_prepared()?.role() != KongRole::ControlPlane {
             return Ok(Vec::new());
@@ -29,6 +32,7 @@ impl Kong {
         self.config.state_dir.join("data-planes.json")
     }
 
+    /// Reads the record of what each data plane ran before the last write; empty without one.
     pub(super) fn read_plane_baselines(&self) -> PlaneBaselines {
         let bytes = std::fs::read(self.plane_baselines_path()).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
@@ -48,7 +52,7 @@ impl Kong {
                 .retain(|name| listed.contains(name));
         }
 
-        // A failure of the Admin API is already reported.
+        // Without `enabled_in_cluster`, the Admin API has failed, which is already reported.
         if observation.facts.role != KongRole::ControlPlane
             || observation.enabled_in_cluster.is_none()
         {

@@ -76,10 +76,12 @@ impl Kong {
 
     /// The file that Kong loads at its next start.
     fn require_declarative_file(&self) -> Result<PathBuf, Failure> {
-        self.declarative_file_path(&self.read_prepared()?).ok_or_else(|| {
-            let message = "this node has no declarative_config file, so Kong would lose the configurations at its next start";
-            Failure::new(Code::CONFIG_UNSUPPORTED, message)
-        })
+        self.declarative_file_path(&self.read_prepared()?)
+            .ok_or_else(|| {
+                let message = "this node has no declarative_config file, so Kong would lose the \
+                configurations at its next start";
+                Failure::new(Code::CONFIG_UNSUPPORTED, message)
+            })
     }
 
     /// Returns the file and its new text, after checking that only what `edit` names changes, in
@@ -187,7 +189,8 @@ impl Configurations for Kong {
         let is_ours = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
         if let Some(id) = rejections.keys().find(|id| !is_ours(id)) {
             let reason = format!(
-                "Kong rejects another plugin configuration in it {id}; run `kong config parse` on it"
+                "Kong rejects another plugin configuration in it {id}; \
+                 run `kong config parse` on it"
             );
             return Err(invalid(file.place(), reason));
         }

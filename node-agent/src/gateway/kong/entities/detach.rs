@@ -1,5 +1,9 @@
 //! Checks what a removal waits for besides its own deletions: a declarative configuration that
 //! still has the plugin, and data planes that have not loaded the deletions yet.
+//!
+//! To *detach* a plugin means to delete its entities. Kong cannot load a configuration with a
+//! plugin that is not enabled, so no node may drop the plugin before that. The caller repeats its
+//! *scan* for the plugin's entities until these checks pass.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -79,6 +83,7 @@ impl Kong {
         DeclarativePlugins::parse(text, DECLARED_STRING.into()).map(Some)
     }
 
+    /// The declarative configuration that is written into a setting instead of a file.
     pub(super) fn declared_string(&self, prepared: &KongEnv) -> Result<Option<String>, Failure> {
         let text = self.read_conf()?.conf.get(DECLARED_STRING);
         Ok(text.or_else(|| prepared.get(DECLARED_STRING).map(str::to_owned)))

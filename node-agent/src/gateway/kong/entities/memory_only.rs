@@ -33,8 +33,10 @@ pub(crate) enum IfBroken {
     Reload,
 }
 
+/// What earlier observations have found out about such a Kong.
 #[derive(Debug, Default)]
 pub(crate) struct PostedCache {
+    /// Kong has been ready at least once since the agent started.
     was_ready: AtomicBool,
     scan: Mutex<Option<Scan>>,
 }
@@ -43,8 +45,10 @@ pub(crate) struct PostedCache {
 #[derive(Debug)]
 struct Scan {
     at: Instant,
+    /// Kong's hash of its configuration at that time.
     hash: Option<String>,
     plugins: BTreeSet<String>,
+    /// What the user must delete, by plugin.
     advice: BTreeMap<String, String>,
 }
 
@@ -115,7 +119,8 @@ impl Kong {
             }
             Err(failure) => {
                 let message = format!(
-                    "kctl cannot read {POSTED_CONFIG_NAME}, so it does not reload Kong without {}: {}",
+                    "kctl cannot read {POSTED_CONFIG_NAME}, so it does not reload Kong without \
+                     {}: {}",
                     Vec::from_iter(dropped).join(", "),
                     failure.message
                 );
@@ -159,6 +164,8 @@ impl Kong {
         !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
     }
 
+    /// Reports whether Kong still waits for its first configuration, and how to remove each plugin
+    /// that is `in_use`.
     pub(crate) async fn observe_posted(
         &self,
         prepared: &KongEnv,

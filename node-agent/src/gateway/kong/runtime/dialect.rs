@@ -3,6 +3,8 @@
 //! There are three levels, each cached with a *stamp*, a hash of the metadata of the files behind
 //! it: the version (`kong version`), the distribution (bundled plugins and Lua search path, from a
 //! second command), and the rocks and modules that Kong ships (read from its tree).
+//!
+//! The result is a [`Dialect`]: the file format, commands and bundled plugins of that Kong.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -128,6 +130,7 @@ impl Kong {
     /// are ignored; they show when the agent asks again.
     pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
         let installation = Installation::of(&self.config.bin);
+        // The version is not known yet, so ask for the distribution as if Kong were the newest.
         let newest = Dialect::default();
         let stamp = self.stamp(&installation);
         let version = async {
@@ -148,6 +151,7 @@ impl Kong {
         };
         let ((), distribution) = tokio::join!(version, self.query_distribution(&newest));
 
+        // The cached answer gets its stamp, and so becomes valid, only if both commands succeeded.
         if let (Some(answer), Some(distribution)) = (&mut *self.version_answer.lock(), distribution)
         {
             answer.dialect.bundled = distribution.bundled.clone();

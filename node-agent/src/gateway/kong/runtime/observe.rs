@@ -1,47 +1,42 @@
-//! Builds a [`KongObservation`] without changing anything.
+//! Builds a [`KongObservation`]: the state of Kong that the agent reads before each decision.
 //!
-//! It reads Kong's version, kong.conf, the processes, the prepared configuration and Kong's APIs,
-//! in that order. A source that fails does not stop the others: the first failure becomes the
-//! observation's `trouble`, and lesser problems become warnings.
+//! [`Kong::build_observation`] starts with an empty observation. Each `observe_*` function then
+//! fills in the fields that one source can tell, in this order:
+//!
+//! 1. Kong's installation on the disk.
+//! 2. kong.conf.
+//! 3. The nginx processes.
+//! 4. The *prepared* configuration: what `kong prepare` last wrote, and the next reload loads.
+//! 5. The running Kong: its APIs (`apis.rs`), its old workers and its plugin servers.
+//!
+//! A source that fails does not stop the others. The first failure becomes the observation's
+//! `trouble`, and lesser problems become warnings. The observation's `facts` are the part that the
+//! agent reports to the control plane.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod apis;
+
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use futures_util::future::join;
-use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_conf_editor::dialect::{Dialect, KongVersion, PreflightSupport};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Architecture, ConfigHome, Failure, KongFacts, KongState, PostedConfig};
-use tokio::time::Instant;
+use kctl_shared::spec::{Architecture, Failure, KongFacts, KongState, PostedConfig};
 
 use crate::gateway::KongObservation;
 use crate::gateway::admin_api::listen::{Listener, Server};
-use crate::gateway::admin_api::{Readiness, Root};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
-use crate::gateway::kong::changes::prove::check_workers_loaded;
 use crate::gateway::process::{
     ProcessTree, plugin_servers, private_memory, start_command, supervised,
 };
 use crate::gateway::scratch::memory;
 
-/// How long an answer that Kong is ready is reused.
-const READINESS_TTL: Duration = Duration::from_millis(200);
 /// A change needs memory for its own worker set, and for that of its rollback.
 const WORKER_SETS_PER_CHANGE: u64 = 2;
 
-/// The answers of Kong's APIs. A field is `None` if its API is missing or was not asked.
-#[derive(Default)]
-struct ApiAnswers {
-    root: Option<Result<Root, Failure>>,
-    readiness: Option<Readiness>,
-    /// The agent stopped waiting, because the workers crash or hang.
-    gave_up: bool,
-}
-
-/// Limitations of this Kong compared with newer versions.
+/// Warnings about what this Kong cannot do. `restarts` says whether it restarts for every change.
 fn limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
     let version = dialect.version;
     let mut limitations = Vec::new();
@@ -53,19 +48,23 @@ fn limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
     }
     if dialect.preflight_support == PreflightSupport::None {
         let message = format!(
-            "Kong {version} cannot test a list of plugins in advance: a list that does not load fails at the restart and is rolled back"
+            "Kong {version} cannot test a list of plugins in advance: a list that does not load \
+             fails at the restart and is rolled back"
         );
         limitations.push(Failure::new(Code::NO_PREFLIGHT, message));
     }
     limitations
 }
 
+/// Counts the worker sets that earlier reloads have left, and checks whether they take the memory
+/// that another reload needs.
 fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, observation: &mut KongObservation) {
     let workers_per_set = prepared
         .worker_processes()
         .unwrap_or_else(|| tree.serving().count())
         .max(1);
     observation.old_worker_sets = tree.draining().count().div_ceil(workers_per_set);
+
     // Without old workers, waiting frees no memory.
     if observation.old_worker_sets > 0 {
         let bytes_per_set: u64 = tree
@@ -78,25 +77,15 @@ fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, observation: &mut
 }
 
 impl Kong {
+    /// Reads all sources. Changes nothing in Kong.
     pub(super) async fn build_observation(&self) -> KongObservation {
         let mut observation = KongObservation::default();
-        let installed_version = match self.detect_version().await {
-            Ok(dialect) => {
-                observation.warnings = limitations(&dialect, self.must_restart());
-                observation.dialect = dialect;
-                Some(observation.dialect.version)
-            }
-            // The format of the node's file is unknown, but the running Kong can still be observed.
-            Err(failure) => {
-                observation.trouble = Some(failure);
-                None
-            }
-        };
-        observation.shipped = self.shipped();
+        let installed_version = self.observe_installation(&mut observation).await;
         observation.facts.dropped = self.dropped_values.lock().clone();
         observation.facts.architecture = Architecture::native_name().into();
         observation.facts.reloads = self.reloads.load(Ordering::Relaxed);
 
+        // The format of kong.conf depends on the version. Without it, only the other sources count.
         let mut conf_sets_plugins = false;
         if installed_version.is_some() {
             match self.observe_conf(&mut observation) {
@@ -117,6 +106,7 @@ impl Kong {
                 if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
                     self.observe_running(&prepared, tree, &mut observation)
                         .await;
+                    // Use an inferred version unless an Admin API has merely failed to tell it.
                     must_infer_version =
                         !observation.facts.has_admin_api || observation.loaded.is_some();
                 } else {
@@ -138,6 +128,7 @@ impl Kong {
                 conf_sets_plugins,
             );
         }
+
         self.add_warnings(&mut observation);
         self.observe_upgrade(
             tree.as_ref(),
@@ -149,6 +140,24 @@ impl Kong {
         observation
     }
 
+    /// Records the installed Kong's dialect and libraries. Returns its version, if it is known.
+    async fn observe_installation(&self, observation: &mut KongObservation) -> Option<KongVersion> {
+        let version = match self.detect_version().await {
+            Ok(dialect) => {
+                observation.warnings = limitations(&dialect, self.must_restart());
+                observation.dialect = dialect;
+                Some(observation.dialect.version)
+            }
+            Err(failure) => {
+                observation.trouble = Some(failure);
+                None
+            }
+        };
+        observation.shipped = self.shipped();
+        version
+    }
+
+    /// Records the settings of kong.conf that kctl edits, and returns the parsed file.
     fn observe_conf(&self, observation: &mut KongObservation) -> Result<NodeConf, Failure> {
         let conf = self.read_conf()?.conf;
         observation.conf_plugins = Some(conf.plugins()?);
@@ -158,11 +167,14 @@ impl Kong {
         Ok(conf)
     }
 
+    /// Records whether Kong runs, and what its old workers still use. `tree` is `None` if it is
+    /// down.
     fn observe_processes(&self, tree: Option<&ProcessTree>, observation: &mut KongObservation) {
         if tree.is_none() && observation.trouble.is_none() {
-            // A fix is linted for the version that starts next.
+            // Kong is down. Report the version that starts next, so that a fix is linted for it.
             observation.facts.version = observation.dialect.version.to_string();
         }
+
         let state = self.state_file.snapshot();
         observation.stopped_by_us = tree.is_none() && state.stopped_by_us();
         observation.facts.state = match tree {
@@ -195,6 +207,7 @@ impl Kong {
         self.observe_servers(prepared, tree, observation).await;
     }
 
+    /// Warns about plugin servers that are down, unusable for the workers, or at risk.
     async fn observe_servers(
         &self,
         prepared: &KongEnv,
@@ -221,6 +234,7 @@ impl Kong {
             warnings.extend(self.hidden_variables_warning(names));
         }
         if observation.facts.state != KongState::Down {
+            // Kong has started, so the reason why it could not is out of date.
             *self.start_obstacle.lock() = None;
             warnings.extend(self.unfinished_migrations());
         }
@@ -228,8 +242,10 @@ impl Kong {
         warnings.extend(self.skipped_checks.lock().clone());
     }
 
-    /// Where the list that Kong runs with is set. A variable that repeats the file leaves no trace
-    /// in the running Kong.
+    /// Describes for users where the `prepared` list of plugins is set. `in_file` is the list that
+    /// kong.conf gives, which is Kong's default unless `file_sets_it`.
+    ///
+    /// This is a guess: a `KONG_PLUGINS` with the same list as the file cannot be detected.
     fn plugins_origin(
         &self,
         prepared: &[String],
@@ -262,16 +278,19 @@ impl Kong {
         );
     }
 
-    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. One that
-    /// repeats kong.conf leaves no trace in the running Kong.
+    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. The agent
+    /// cannot rule that out, because a variable with the same list as kong.conf leaves no trace.
     fn hidden_variables_warning(&self, names: &[String]) -> Option<Failure> {
+        // In a container, kctl starts Kong itself and so knows all its variables.
         if supervised::is_supervised() {
             return None;
         }
+
         let (code, reason) = if self.environment_cache.is_hidden() {
             (
                 Code::START_ENVIRONMENT_HIDDEN,
-                "Kong takes settings from variables that the agent cannot see; if KONG_PLUGINS is one of them",
+                "Kong takes settings from variables that the agent cannot see; \
+                 if KONG_PLUGINS is one of them",
             )
         } else if self.start_unseen.load(Ordering::Relaxed) {
             (
@@ -288,6 +307,7 @@ impl Kong {
         ))
     }
 
+    /// Records what the next reload would load, and the node's role and database.
     fn observe_prepared(&self, prepared: &KongEnv, observation: &mut KongObservation) {
         observation.prepared_plugins = prepared.plugins().ok();
         observation.prepared_link_dir = prepared.conf.link_dir(&self.managed_path);
@@ -315,106 +335,7 @@ impl Kong {
         };
     }
 
-    async fn ask_apis(&self, prepared: &KongEnv) -> ApiAnswers {
-        if self.confirm_outage().await.is_some() {
-            return ApiAnswers::default();
-        }
-        let root = async { Some(self.admin_api(prepared)?.root().await) };
-        let (root, readiness) = join(root, self.recent_readiness(prepared)).await;
-        ApiAnswers {
-            root,
-            readiness,
-            gave_up: false,
-        }
-    }
-
-    async fn observe_apis(&self, prepared: &KongEnv, observation: &mut KongObservation) {
-        let answers = self
-            .unless_unresponsive(prepared, self.ask_apis(prepared))
-            .await;
-        let ApiAnswers {
-            root,
-            readiness,
-            gave_up,
-        } = answers.unwrap_or_else(|| {
-            let message = "Kong's workers crash or hang, and do not answer";
-            let failure = Failure::new(Code::ADMIN_API_UNREACHABLE, message);
-            ApiAnswers {
-                root: observation.facts.has_admin_api.then_some(Err(failure)),
-                readiness: None,
-                gave_up: true,
-            }
-        });
-
-        let is_unreachable =
-            matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
-        observation.is_unresponsive = gave_up || (is_unreachable && self.has_broken_workers());
-        self.observe_loaded_plugins(prepared, root, observation);
-
-        // A certificate may be why the Status API did not answer.
-        if readiness.is_none()
-            && observation.trouble.is_none()
-            && !gave_up
-            && let Some(api) = self.status_api(prepared)
-        {
-            observation.trouble = api.check_certificates().await.err();
-        }
-        if let Some(posted) = &mut observation.facts.posted {
-            *posted = self
-                .observe_posted(prepared, readiness.as_ref(), &observation.facts.in_use)
-                .await;
-        }
-        observation.facts.ready = match readiness {
-            Some(Readiness::Ready) => true,
-            Some(Readiness::NotReady(_)) => false,
-            // Only the Admin API can answer.
-            Some(Readiness::Unknown) | None => {
-                observation.loaded.is_some() && self.database_outage.ongoing().is_none()
-            }
-        };
-    }
-
-    /// Takes the loaded plugins from `root`, the answer to `GET /`, or infers them if Kong cannot
-    /// tell.
-    fn observe_loaded_plugins(
-        &self,
-        prepared: &KongEnv,
-        root: Option<Result<Root, Failure>>,
-        observation: &mut KongObservation,
-    ) {
-        let root = match self.database_outage.ongoing() {
-            Some(outage) => Some(Err(outage)),
-            None => root,
-        };
-        match root {
-            Some(Ok(root)) => {
-                observation.facts.version = root.version;
-                observation.facts.in_use = root
-                    .enabled
-                    .difference(&prepared.dialect.bundled)
-                    .cloned()
-                    .collect();
-                observation.loaded = Some(root.available);
-                observation.enabled_in_cluster = Some(root.enabled);
-            }
-            Some(Err(failure)) => {
-                if failure.code == Code::DATABASE_UNREACHABLE {
-                    observation.loaded = self.infer_loaded_plugins(prepared);
-                }
-                observation.trouble.get_or_insert(failure);
-            }
-            None => {
-                if prepared.listener(Server::Admin) == Listener::Unusable {
-                    let message = "the agent cannot use any listener of admin_listen; add one on 127.0.0.1 without proxy_protocol";
-                    observation
-                        .trouble
-                        .get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
-                }
-                observation.loaded = self.infer_loaded_plugins(prepared);
-            }
-        }
-    }
-
+    /// On a node without a database, takes the plugins in use from its declarative file.
     fn observe_declarative_file(&self, prepared: &KongEnv, observation: &mut KongObservation) {
         match self.cached_declared_names(prepared) {
             // The file counts, not what Kong has loaded: the next reload loads the file.
@@ -427,54 +348,18 @@ impl Kong {
         }
     }
 
+    /// Reports the settings whose value in kong.conf is not the running one.
     fn observe_overridden_settings(&self, observation: &mut KongObservation) {
         let overridden = self.environment_cache.overridden_keys();
         if !overridden.is_empty() {
             let keys = overridden.into_iter().collect::<Vec<_>>().join(", ");
             let message = format!(
-                "kong.conf differs from the running Kong (environment, or an edit that was never loaded): {keys}"
+                "kong.conf differs from the running Kong (environment, or an edit that was never \
+                 loaded): {keys}"
             );
             observation
                 .trouble
                 .get_or_insert_with(|| Failure::new(Code::CONF_NOT_IN_EFFECT, message));
-        }
-    }
-
-    /// Infers the loaded plugins without the Admin API, from the proof or from files that were
-    /// prepared before the workers started. `None` when neither is known.
-    fn infer_loaded_plugins(&self, prepared: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
-        let tree = ProcessTree::of(self.prefix())?;
-        let mut names = prepared.dialect.expand_bundled(&prepared.plugins().ok()?);
-        match self.state_file.snapshot().proof_of(&tree) {
-            Some(proof) => {
-                for plugin in &proof.wanted.unlisted {
-                    names.remove(plugin.as_str());
-                }
-                names.extend(proof.wanted.listed.keys().map(ToString::to_string));
-            }
-            None => check_workers_loaded(prepared, &tree).ok()?,
-        }
-        Some(names.into_iter().map(|name| (name, None)).collect())
-    }
-
-    /// `None` without a status listener, or when it does not answer.
-    pub(crate) async fn readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let readiness = self.status_api(prepared)?.readiness().await.ok();
-        *self.ready_at.lock() = (readiness == Some(Readiness::Ready)).then(Instant::now);
-        readiness
-    }
-
-    /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a
-    /// connection to its database.
-    pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let was_ready = self
-            .ready_at
-            .lock()
-            .is_some_and(|at| at.elapsed() < READINESS_TTL);
-        if was_ready && prepared.home() == ConfigHome::Database {
-            Some(Readiness::Ready)
-        } else {
-            self.readiness(prepared).await
         }
     }
 }

@@ -1,8 +1,12 @@
 //! Warns when the Kong on the disk is another version than the running one, and would not start.
 //!
 //! A package upgrade leaves the running Kong alone, so a plugin that breaks shows only at the next
-//! restart. Observations notice the difference. The test takes seconds, so a task of its own runs
-//! it.
+//! restart. Two functions share an [`UpgradeWatch`] to find that out earlier:
+//!
+//! - [`Kong::observe_upgrade`] runs with each observation. It notices that the versions differ, and
+//!   turns the latest verdict into a warning.
+//! - [`Kong::watch_upgrades`] starts the new Kong in a scratch prefix, and records the verdict.
+//!   That takes seconds, so it is a task of its own.
 
 use std::fmt;
 use std::time::Duration;
@@ -58,7 +62,8 @@ impl UpgradeWatch {
             return failure;
         };
         let message = format!(
-            "{upgrade}, and a reload would switch to it; put the running version back, or stop Kong and try again"
+            "{upgrade}, and a reload would switch to it; \
+             put the running version back, or stop Kong and try again"
         );
         Failure { message, ..failure }
     }
@@ -170,6 +175,7 @@ impl Kong {
             return;
         };
 
+        // Find the running version: from the Admin API, or else from the age of the processes.
         let worker = tree
             .serving()
             .min_by_key(|worker| worker.started)
@@ -188,6 +194,7 @@ impl Kong {
         }
 
         let upgrade = (running != Some(on_disk)).then_some(Upgrade { running, on_disk });
+        // A verdict is about one version on the disk.
         if state.upgrade.map(|known| known.on_disk) != upgrade.map(|now| now.on_disk) {
             state.verdict = None;
         }
@@ -231,6 +238,8 @@ impl Kong {
             let state = self.upgrade.lock();
             (state.upgrade?.on_disk, state.verdict.clone())
         };
+
+        // Changed files are tested at once, and the same files again after growing pauses.
         let inputs = self.hash_start_inputs();
         let mut pause = FIRST_PAUSE;
         if let Some(last_test) = last_test
@@ -313,16 +322,16 @@ impl Kong {
             .next_start_environment(&cli, &conf, &proven, &start_variables)
             .await?;
 
-        let declared = prepared
+        let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
         let directory = self.working_dir();
-        let check = PreflightRunner {
-            declarative_file: declared.as_deref(),
+        let runner = PreflightRunner {
+            declarative_file: declarative_file.as_deref(),
             must_start: true,
             ..self.preflight_check(&cli, &environment, &directory, Preflight::Parse)
         };
-        let checked = check.test_conf(&conf.text).await?;
+        let checked = runner.test_conf(&conf.text).await?;
         // Without a started Kong, the test says nothing about the next start.
         checked.into_warning().map_or(Ok(()), Err)
     }

@@ -5,6 +5,9 @@
 //! clients: the agent's, and one that each worker keeps open to Kong's event broker. So the lowest
 //! number in flight so far is taken as the *idle level*, and subtracted. The time that a reading
 //! takes is reported too, because it shows workers that hang.
+//!
+//! A *scrape* is one request for `/metrics`, which only a node without an access log needs. Both
+//! accumulate in [`Readings`] until the next traffic sample takes them out.
 
 use std::time::Duration;
 
@@ -39,6 +42,7 @@ const NOTABLE_WAIT: Duration = Duration::from_millis(250);
 /// Workers that take longer for `/status` may hang.
 const STALL_THRESHOLD: Duration = Duration::from_millis(750);
 
+/// The results since the last sample, and the baselines that the next reading is compared with.
 #[derive(Debug, Default)]
 pub(crate) struct Readings {
     /// The access log has the requests and their status.
@@ -47,6 +51,7 @@ pub(crate) struct Readings {
     pub stalled_at: Option<Instant>,
     /// When the present workers last left the simplest request unanswered.
     pub hung_at: Option<Instant>,
+
     /// What has accumulated for the next sample.
     counts: Counts,
     least_in_flight: Option<u64>,
@@ -54,6 +59,7 @@ pub(crate) struct Readings {
     asked_at: Option<Instant>,
     /// While a reading is in progress: the start of the wait that no sample has counted yet.
     waiting_since: Option<Instant>,
+
     /// The master and its configured number of workers. Other ones invalidate the figures below.
     master_and_size: Option<(ProcessId, Option<usize>)>,
     workers_changed_at: Option<Instant>,
@@ -156,6 +162,7 @@ impl Readings {
         }
     }
 
+    /// Lowers the idle level to `connections`, nginx's number of requests in flight.
     fn update_idle_level(&mut self, connections: u64) {
         if self.idle_level.is_none() || self.old_workers < self.old_workers_in_idle_level {
             self.old_workers_in_idle_level = self.old_workers;
@@ -168,7 +175,9 @@ impl Readings {
         }
     }
 
+    /// Records how many of the `connections` are requests of clients.
     fn count_in_flight(&mut self, connections: u64) {
+        // Workers that a reload has left since the idle level was measured add one request each.
         let extra_old_workers = self.old_workers - self.old_workers_in_idle_level;
         let in_flight = match self.idle_level {
             Some(idle_level) => connections.saturating_sub(idle_level + extra_old_workers),
@@ -182,6 +191,7 @@ impl Readings {
         keep_minimum(&mut self.least_in_flight, in_flight);
     }
 
+    /// Counts the requests of clients since the last reading, unless the access log has them.
     fn count_requests(&mut self, nginx_total: u64) {
         // nginx counts the agent's requests too. The two counters started at different times, so
         // their difference may wrap, and only its change has a meaning.
@@ -283,6 +293,7 @@ fn has_prometheus_plugin(prepared: &KongEnv) -> bool {
 mod tests {
     use super::*;
 
+    /// Simulates a reading of `connections_writing`, and returns how many count as clients.
     fn read_in_flight(readings: &mut Readings, old_workers: i32, connections_writing: u64) -> u64 {
         let mut sample = TrafficSample {
             draining: (0..old_workers).collect(),
@@ -301,9 +312,12 @@ mod tests {
     fn old_workers_that_a_reload_leaves_add_no_requests_in_flight() {
         for earlier in [0, 4] {
             let mut readings = Readings::default();
+            // The first reading sets the idle level.
             assert_eq!(read_in_flight(&mut readings, earlier, 20), 0);
+            // A reload leaves four more old workers. Then three clients arrive.
             assert_eq!(read_in_flight(&mut readings, earlier + 4, 24), 0);
             assert_eq!(read_in_flight(&mut readings, earlier + 4, 27), 3);
+            // The old workers end, and the idle level drops. Then one client arrives.
             assert_eq!(read_in_flight(&mut readings, 0, 5), 0);
             assert_eq!(read_in_flight(&mut readings, 0, 6), 1);
         }

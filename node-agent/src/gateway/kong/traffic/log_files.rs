@@ -52,8 +52,10 @@ impl LogPaths {
     }
 }
 
-/// The file of a setting like `logs/access.log combined`. Kong's standard streams are not the
-/// agent's.
+/// The file of a setting like `logs/access.log combined`.
+///
+/// Opening `/dev/stdout` would give the agent its own stream. Kong's is read from the copy that
+/// `kctl node-agent run` writes, or else through `/proc`.
 fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
     match setting.split_whitespace().next().unwrap_or_default() {
         "/dev/stdout" => Stream::Output
@@ -79,11 +81,14 @@ pub(super) fn is_written(log: &LogFile, master: i32) -> bool {
     supervised::is_copy(log.path()) || log.ids().any(|id| open.is_empty() || open.contains(&id))
 }
 
-/// The whole lines of `text`. `split` would look at one byte at a time.
+/// The complete lines of `text`. This is faster than `split`, which looks at one byte at a time.
 pub(super) fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut begin = 0;
-    memchr::memchr_iter(b'\n', text)
-        .map(move |end| &text[std::mem::replace(&mut begin, end + 1)..end])
+    memchr::memchr_iter(b'\n', text).map(move |end| {
+        let line = &text[begin..end];
+        begin = end + 1;
+        line
+    })
 }
 
 /// Passes the new text of a log to `consume`. Returns the number of bytes that were skipped.

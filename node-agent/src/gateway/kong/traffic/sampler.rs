@@ -26,6 +26,7 @@ use crate::servers::Server;
 /// One sample keeps at most this many of the lines that plugins logged themselves.
 const MAX_PLUGIN_LINES: usize = 32;
 
+/// The open sources of traffic samples, each with the position up to which it was read.
 #[derive(Debug, Default)]
 pub(crate) struct Sampler {
     /// When a serving worker last crashed.
@@ -187,6 +188,7 @@ impl Sampler {
     /// The latest exit of each server that has had one since the last sample. A server restarts at
     /// most once a second.
     fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
+        // Going through ticks converts the file's time to a `Timestamp` that is not in the future.
         let in_use_since = process::time_of(process::ticks_of(prepared.modified));
         let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));
 
@@ -215,6 +217,7 @@ impl Sampler {
             return Some(format!("log_level = {level} hides errors"));
         }
 
+        // Searching the master's open files is needed only after the log's files have changed.
         let log = self.error_logs.first()?;
         let files = Some(Vec::from_iter(log.ids()));
         if self.verified_log_files == files || is_written(log, master) {

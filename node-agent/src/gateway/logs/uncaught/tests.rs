@@ -5,7 +5,8 @@
 use super::*;
 
 const FILE: &str = "/opt/kctl/gen/3/kong/plugins/moody/handler.lua";
-const REQUEST: &str = ", client: 127.0.0.1, server: kong, request: \"GET /orders?key=open%20sesame HTTP/1.1\", host: \"shop.test\"\n";
+const REQUEST: &str = ", client: 127.0.0.1, server: kong, request: \"GET \
+    /orders?key=open%20sesame HTTP/1.1\", host: \"shop.test\"\n";
 const TIMER: &str = ", context: ngx.timer\n";
 
 /// Parses an entry with this text, and formats its error as `PLUGIN FILE:LINE MESSAGE`.
@@ -30,10 +31,12 @@ fn parse_error(text: &str) -> Option<String> {
 #[test]
 fn errors_of_every_phase_and_of_timers_are_found() {
     let stack = format!(
-        "stack traceback:\n\t[C]: in function 'error'\n\t{FILE}:2: in function <{FILE}:1>\n\t/k/kong/init.lua:462: in function 'log'"
+        "stack traceback:\n\t[C]: in function 'error'\n\t{FILE}:2: in function <{FILE}:1>\n\
+         \t/k/kong/init.lua:462: in function 'log'"
     );
     for text in [
         format!("[kong] init.lua:406 [moody] {FILE}:2: boom{REQUEST}"),
+        // Another build of Kong logs the error at an unknown line.
         format!("[kong] init.lua:441 [moody] {FILE}:2: boom{REQUEST}"),
         format!("lua entry thread aborted: runtime error: {FILE}:2: boom\n{stack}{REQUEST}"),
         format!("lua entry thread aborted: runtime error: {FILE}:2: boom\n{stack}{TIMER}"),
@@ -43,16 +46,20 @@ fn errors_of_every_phase_and_of_timers_are_found() {
         ),
         format!("failed to run body_filter_by_lua*: boom\n{stack}{REQUEST}"),
         format!(
-            "failed to run header_filter_by_lua*: /k/kong/pdk/response.lua:9: boom\n{stack}{REQUEST}"
+            "failed to run header_filter_by_lua*: /k/kong/pdk/response.lua:9: boom\n\
+             {stack}{REQUEST}"
         ),
         format!(
-            "failed to run header_filter_by_lua*: /k/kong/plugins/jwt/parser.lua:9: boom\n{stack}{REQUEST}"
+            "failed to run header_filter_by_lua*: /k/kong/plugins/jwt/parser.lua:9: boom\n\
+             {stack}{REQUEST}"
         ),
         format!(
-            "[lua] job.lua:284: execute(): [timer-ng] failed to run timer unix_timestamp=1.0;counter=7:meta=debug off: {FILE}:2: boom{TIMER}"
+            "[lua] job.lua:284: execute(): [timer-ng] failed to run timer \
+             unix_timestamp=1.0;counter=7:meta=debug off: {FILE}:2: boom{TIMER}"
         ),
         format!(
-            "[kong] plugins_iterator.lua:515 failed to execute plugin 'moody:configure ({FILE}:2: boom){TIMER}"
+            "[kong] plugins_iterator.lua:515 failed to execute plugin 'moody:configure \
+             ({FILE}:2: boom){TIMER}"
         ),
     ] {
         assert_eq!(
@@ -98,10 +105,12 @@ fn text_that_a_plugin_or_client_wrote_is_no_uncaught_error() {
         format!("[kong] init.lua:499 [moody] {FILE}:2: a tail call while logging request{REQUEST}"),
         format!("[lua] handler.lua:7: failed to run log_by_lua*: {FILE}:2: boom{REQUEST}"),
         format!(
-            "connect() failed (111: Connection refused), client: ::1, request: \"GET /{forged} HTTP/1.1\"\n"
+            "connect() failed (111: Connection refused), client: ::1, request: \"GET /{forged} \
+             HTTP/1.1\"\n"
         ),
         format!(
-            "lua entry thread aborted: runtime error: /k/kong/router.lua:3: bad {FILE}:2: boom{REQUEST}"
+            "lua entry thread aborted: runtime error: /k/kong/router.lua:3: bad {FILE}:2: \
+             boom{REQUEST}"
         ),
     ] {
         assert_eq!(parse_error(&text), None, "{text}");
@@ -111,7 +120,8 @@ fn text_that_a_plugin_or_client_wrote_is_no_uncaught_error() {
 #[test]
 fn request_data_is_scrubbed_from_the_message() {
     let text = format!(
-        "[kong] init.lua:406 [moody] {FILE}:2: no open sesame for shop.test at /orders\u{1b}{REQUEST}"
+        "[kong] init.lua:406 [moody] {FILE}:2: no open sesame for shop.test at \
+         /orders\u{1b}{REQUEST}"
     );
     assert_eq!(
         parse_error(&text).unwrap(),
@@ -123,8 +133,11 @@ proptest::proptest! {
     #[test]
     fn a_path_quoted_in_the_message_does_not_move_the_blame(words in "[ -~ä]{0,40}") {
         for prefix in ["[kong] init.lua:406 [other]", "failed to run log_by_lua*:"] {
-            let text = format!("{prefix} /k/kong/plugins/other/handler.lua:1: {words}{FILE}:2: boom{REQUEST}");
-            assert!(parse_error(&text).unwrap().starts_with("other kong/plugins/other/handler.lua:1 "));
+            let text = format!(
+                "{prefix} /k/kong/plugins/other/handler.lua:1: {words}{FILE}:2: boom{REQUEST}"
+            );
+            let error = parse_error(&text).unwrap();
+            assert!(error.starts_with("other kong/plugins/other/handler.lua:1 "));
         }
     }
 }

@@ -88,7 +88,7 @@ impl PreflightRunner<'_> {
 
 /// One attempt to run a Kong in a scratch prefix.
 struct ScratchKong<'a> {
-    check: &'a PreflightRunner<'a>,
+    runner: &'a PreflightRunner<'a>,
     scratch: &'a Scratch,
     listeners: Listeners,
     secret: Secret,
@@ -100,7 +100,7 @@ struct ScratchKong<'a> {
 impl<'a> ScratchKong<'a> {
     /// Chooses the ports and the secret, and writes kong.conf.
     fn configure(
-        check: &'a PreflightRunner<'a>,
+        runner: &'a PreflightRunner<'a>,
         scratch: &'a Scratch,
         settings: &Settings,
     ) -> Result<Self, Failure> {
@@ -108,7 +108,7 @@ impl<'a> ScratchKong<'a> {
         let secret = Secret::generate();
 
         let mut config = settings.for_boot(&listeners);
-        if check.dialect.can_inject_directives() {
+        if runner.dialect.can_inject_directives() {
             for server in ["admin", "status", "proxy"] {
                 let (key, value) = secret.setting(server);
                 config.set(&key, value);
@@ -116,11 +116,11 @@ impl<'a> ScratchKong<'a> {
         }
 
         Ok(Self {
-            check,
+            runner,
             scratch,
             listeners,
             secret,
-            cli: check.cli_without_variables(),
+            cli: runner.cli_without_variables(),
             conf_path: scratch.write("kong.conf", &config.conf)?,
             environment: config.environment,
         })
@@ -142,7 +142,7 @@ impl<'a> ScratchKong<'a> {
 
     /// Whether nginx's configuration must be rewritten, because Kong's settings are not enough.
     fn needs_isolation(&self, settings: &Settings) -> bool {
-        let dialect = &self.check.dialect;
+        let dialect = &self.runner.dialect;
         let cannot_inject_secret =
             !dialect.can_inject_directives() && dialect.reload_method == ReloadMethod::Reload;
         self.cli.template.is_some() || settings.nginx_needs_isolation || cannot_inject_secret
@@ -164,7 +164,7 @@ impl<'a> ScratchKong<'a> {
         self.run_command("prepare").await?;
 
         let prefix = self.scratch.prefix();
-        let dialect = &self.check.dialect;
+        let dialect = &self.runner.dialect;
         self.scratch
             .rights
             .act(|| {
@@ -199,7 +199,7 @@ impl<'a> ScratchKong<'a> {
         let args = [command, "-c", &conf, "-p", &prefix.to_string_lossy()];
         let output = self
             .cli
-            .run(&args, &self.environment, self.check.timeout)
+            .run(&args, &self.environment, self.runner.timeout)
             .await?;
         if output.succeeded() {
             return Ok(());
@@ -210,7 +210,7 @@ impl<'a> ScratchKong<'a> {
 
     fn admin_api(&self) -> AdminApi {
         let endpoint = Endpoint::plain(([127, 0, 0, 1], self.listeners.admin_port).into());
-        AdminApi::new(endpoint, self.check.timeout).with_secret(self.secret.clone())
+        AdminApi::new(endpoint, self.runner.timeout).with_secret(self.secret.clone())
     }
 
     fn read_error_log(&self) -> Vec<LoggedError> {
@@ -236,7 +236,8 @@ async fn wait_for_admin_api(
         }
 
         if ProcessTree::of(prefix).is_none() {
-            let message = "Kong exited without a message while it loaded this list; a plugin may call os.exit";
+            let message = "Kong exited without a message while it loaded this list; \
+                a plugin may call os.exit";
             return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
         }
         if Instant::now() > deadline {

@@ -129,6 +129,7 @@ impl PreflightRunner<'_> {
             parsed = self.parse(&lua_only).await?;
         }
 
+        // The list passes with a warning that says how much was checked.
         let check = match parsed {
             ParseOutcome::Passed | ParseOutcome::ConfigsRejected(_) => PreflightCheck::Parsed,
             ParseOutcome::PluginsRejected(_) => PreflightCheck::Skipped,

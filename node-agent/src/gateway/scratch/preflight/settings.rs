@@ -50,6 +50,7 @@ const PROCESS_SETTINGS: [(&str, &str); 9] = [
     ("status_error_log", "logs/error.log"),
 ];
 
+/// What both checks need to know about the node's settings.
 #[derive(Debug)]
 pub(super) struct Settings {
     inherited: ScratchConfig,
@@ -67,10 +68,10 @@ pub(super) struct Settings {
 
 impl Settings {
     /// The settings for a preflight of `conf`, the text of a kong.conf.
-    pub fn new(check: &PreflightRunner<'_>, conf: &[u8]) -> Result<Self, Failure> {
-        let dialect = &check.dialect;
-        let directory = check.working_dir;
-        let variables = collect_variables(check, conf);
+    pub fn new(runner: &PreflightRunner<'_>, conf: &[u8]) -> Result<Self, Failure> {
+        let dialect = &runner.dialect;
+        let directory = runner.working_dir;
+        let variables = collect_variables(runner, conf);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
             return Err(Failure::new(
                 Code::NO_PREFLIGHT,
@@ -92,6 +93,8 @@ impl Settings {
         } else {
             Datastore::DbLess
         };
+
+        // The scratch Kong must learn the plugins of the node's servers, but must start none.
         let servers =
             plugin_servers::configured(|key| node_settings.get(key).cloned(), dialect.version);
         let servers = Vec::from_iter(servers.into_iter().map(PluginServer::with_passive_query));
@@ -123,7 +126,7 @@ impl Settings {
                 .get("nginx_main_user")
                 .or(node_settings.get("nginx_user"))
                 .cloned(),
-            lacks_kongs_variables: lacks_kongs_variables(&check.cli.identity),
+            lacks_kongs_variables: lacks_kongs_variables(&runner.cli.identity),
             lua_plugins,
         })
     }
@@ -140,8 +143,9 @@ impl Settings {
             return failure;
         }
         let message = format!(
-            "the scratch Kong had the agent's environment, because Kong's own cannot be read; if the plugin needs a variable, \
-         set it for the agent too (systemctl edit kctl-node-agent) and restart the agent. {}",
+            "the scratch Kong had the agent's environment, because Kong's own cannot be read; \
+             if the plugin needs a variable, set it for the agent too (systemctl edit \
+             kctl-node-agent) and restart the agent. {}",
             failure.message
         );
         Failure { message, ..failure }
@@ -192,11 +196,11 @@ impl Settings {
 }
 
 /// All variables of the node's Kong, with absolute Lua paths.
-fn collect_variables(check: &PreflightRunner<'_>, conf: &[u8]) -> Environment {
-    let mut variables = check.cli.variables.clone();
-    variables.extend(plugins_variables(&check.cli.identity));
-    variables.extend(check.environment.clone());
-    resolve::with_absolute_lua_path(&variables, conf, check.dialect.grammar, check.working_dir)
+fn collect_variables(runner: &PreflightRunner<'_>, conf: &[u8]) -> Environment {
+    let mut variables = runner.cli.variables.clone();
+    variables.extend(plugins_variables(&runner.cli.identity));
+    variables.extend(runner.environment.clone());
+    resolve::with_absolute_lua_path(&variables, conf, runner.dialect.grammar, runner.working_dir)
 }
 
 /// Whether the agent's variables stand in for those of Kong, which it cannot read.

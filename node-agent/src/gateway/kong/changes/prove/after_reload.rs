@@ -125,12 +125,8 @@ impl HungWorkerWatch {
         if self.has_killed || new.is_empty() {
             return;
         }
-        if self
-            .new_workers_since
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            > self.timeout
-        {
+        let waiting_since = self.new_workers_since.get_or_insert_with(Instant::now);
+        if waiting_since.elapsed() > self.timeout {
             old.into_iter().for_each(process::kill_hung);
             self.has_killed = true;
         }
@@ -166,6 +162,8 @@ impl Kong {
                 hung_workers.kill_if_overdue(tree, baseline);
             }
 
+            // A failed initialization is final. Another Lua error is kept to explain a later
+            // failure.
             let logged_errors = baseline.log.poll_of(master);
             if let Some(failure) = find_init_failure(&logged_errors) {
                 return Err(failure);
@@ -191,6 +189,7 @@ impl Kong {
                 }
             };
 
+            // Give up unless waiting can still help.
             let is_api_broken =
                 api_broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER);
             if is_permanent(&failure.code) || is_api_broken || Instant::now() > deadline {
@@ -210,15 +209,17 @@ impl Kong {
                 }
                 start_checked_at = Instant::now();
             }
-            tokio::time::sleep(if is_loading {
+
+            let pause = if is_loading {
                 POLL_WHILE_LOADING
             } else {
                 POLL_INTERVAL
-            })
-            .await;
+            };
+            tokio::time::sleep(pause).await;
         }
     }
 
+    /// Runs all checks once. Returns the processes that passed them.
     async fn attempt_proof(
         &self,
         wanted: &WantedPlugins,
@@ -266,6 +267,7 @@ impl Kong {
             return Err(Failure::new(Code::KONG_RESTARTED, message));
         }
 
+        // Allow one tick for the rounding of start times.
         let is_new =
             |worker: ProcessId| !baseline.has_worker(worker) && worker.started + 1 >= baseline.at;
         let old_count = baseline.tree.serving().count().max(1);
@@ -282,6 +284,7 @@ impl Kong {
         Ok(prepared)
     }
 
+    /// Checks the new workers' plugins and files, and that the reload has not made Kong unready.
     async fn check_new_workers(
         &self,
         wanted: &WantedPlugins,

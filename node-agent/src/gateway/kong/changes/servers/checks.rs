@@ -1,5 +1,9 @@
 //! Checks that Kong gets a plugin in Go from kctl's server: in the preflight, in the proof of a
 //! reload, and in every observation.
+//!
+//! Kong reaches a plugin server through a unix socket, and learns its plugins by running its *query
+//! command*. Three things can get in the way: a Lua plugin of the same name, a server of the user
+//! with the same plugin, and workers that cannot connect to the socket.
 
 use std::time::Duration;
 
@@ -55,6 +59,7 @@ impl Kong {
         let plugin = server.plugin.as_str();
         let conf = NodeConf::parse(edited, dialect.grammar)?;
         let tree = ProcessTree::of(self.prefix());
+        // Run the queries as Kong does: in a shell, with its user and variables.
         let shell = Cli {
             bin: "/bin/sh".into(),
             ..self.cli(tree.as_ref())?
@@ -77,7 +82,8 @@ impl Kong {
                 .await?;
             if dump_has_plugin(&dump.stdout, plugin) {
                 let message = format!(
-                    "the plugin server `{}` has {plugin} too, and kctl replaces only a server of go-pdk; give one of them another name",
+                    "the plugin server `{}` has {plugin} too, and kctl replaces only a server of \
+                     go-pdk; give one of them another name",
                     other.name
                 );
                 return Err(Failure::new(Code::PLUGIN_NOT_OURS, message));
@@ -121,6 +127,7 @@ impl Kong {
     ) -> Result<(), Failure> {
         self.check_not_shadowed(server, &self.running_lua_path(prepared))?;
         self.check_usable(server, prepared, tree)?;
+        // A control plane runs no server.
         if prepared.role() == KongRole::ControlPlane {
             return Ok(());
         }

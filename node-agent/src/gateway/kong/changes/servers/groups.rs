@@ -1,5 +1,8 @@
-//! Keeps servers in Kong's control groups, so that they do not end with the agent's unit or with
-//! the caller of `--local`.
+//! Moves the plugin servers that the agent starts into the control groups (cgroups) of Kong's
+//! master.
+//!
+//! systemd ends all processes in a unit's group together. Without the move, a server would end with
+//! the agent's unit or with the caller of `--local`, while Kong still needs it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,10 +14,11 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessId;
 use crate::servers::Server;
 
+/// What the agent remembers about its moves.
 #[derive(Debug, Default)]
 pub(crate) struct ServerGroups {
-    /// The last move of each server, by its home. A move searches all processes, so it is not
-    /// repeated.
+    /// The last move of each server, by the server's directory. A move searches all processes, so
+    /// it is not repeated.
     moves: BTreeMap<PathBuf, Move>,
     /// The servers that Kong's master was to start in the last reload.
     left_to_master: Vec<Server>,
@@ -28,6 +32,7 @@ struct Move {
 }
 
 impl ServerGroups {
+    /// Why the last move of `server` failed, if it did.
     pub(super) fn failure(&self, server: &Server) -> Option<Failure> {
         self.moves.get(&server.home())?.outcome.clone().err()
     }
@@ -76,10 +81,13 @@ impl Kong {
             .all(|server| server.listens_since().is_some());
 
         let move_or_stop = move || {
-            let mut to_stop = unused;
-            to_stop.retain(|server| {
-                server.join_control_groups(master.pid).is_err() && can_master_start
-            });
+            let mut to_stop = Vec::new();
+            for server in unused {
+                let is_moved = server.join_control_groups(master.pid).is_ok();
+                if !is_moved && can_master_start {
+                    to_stop.push(server);
+                }
+            }
             to_stop.iter().for_each(Server::stop);
             Ok(to_stop)
         };

@@ -1,4 +1,7 @@
-//! Finds the user and the variables that a server gets: the same as if Kong's workers started it.
+//! Finds the user and the variables for a plugin server that kctl starts.
+//!
+//! They are the same as if Kong's workers started it. While Kong is down, they follow from the
+//! settings of its next start.
 
 use crate::gateway::conf::effective::variable;
 use crate::gateway::conf::{nginx_conf, rendered};
@@ -27,8 +30,8 @@ impl Kong {
             .filter(|value| !value.is_empty())
     }
 
-    /// The user of the workers. A running server keeps its own while they can reach it, because a
-    /// restart harms requests.
+    /// The user that `server` should run as: normally that of the workers. A running server keeps
+    /// its user while the workers can reach its socket, because a restart harms requests.
     pub(super) fn server_user(&self, server: &Server, tree: Option<&ProcessTree>) -> User {
         match (tree.and_then(workers_user), server.user()) {
             (Some(workers), Some(own)) if workers.can_reach(&own) && server.is_running() => own,
@@ -43,7 +46,7 @@ impl Kong {
         let directive = self
             .next_start_setting("nginx_main_user")
             .or_else(|| self.next_start_setting("nginx_user"));
-        // A custom template may name the user.
+        // Without a setting, a custom template may name the user. The former one is the best guess.
         let is_unknown =
             identity.source == Source::Guess || (identity.rights.user == 0 && directive.is_none());
         match former {

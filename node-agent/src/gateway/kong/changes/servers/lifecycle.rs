@@ -18,23 +18,27 @@ use crate::gateway::process::ProcessTree;
 use crate::servers::{self, Clients, Server};
 
 impl Kong {
+    /// Keeps every server running that has clients, and removes the unused ones.
     pub(crate) async fn keep_or_remove_servers(&self) {
         self.stop_former_servers().await;
-        // The doctor may be adding a server. It holds its lock until kong.conf names that one, so
-        // read in this order.
+
+        // `kctl doctor` may be adding a server. It holds a lock until kong.conf names that server.
+        // So list the homes, check the locks, and only then read kong.conf, or it would seem
+        // unused.
         let homes = Server::homes(&self.config.lua_dir);
         let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
         if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
             return;
         }
+
         let is_conf_known = self.detect_version().await.is_ok() && self.read_conf().is_ok();
         let configured_homes = self.configured_homes();
         let tree = ProcessTree::of(self.prefix());
         let serving = tree.as_ref().and_then(|tree| self.serving_servers(tree));
 
         for home in homes {
-            // While Kong is down, no server is started: Kong's query does that in the right control
-            // group.
+            // While Kong is down, no server is started here. Kong's own start does that through the
+            // server's query command, in the right control group.
             if let (Some(server), Some(tree)) = (Server::load(&home), &tree)
                 && update_clients(&server, tree, serving.as_deref()).may_any_run(tree)
             {
@@ -92,14 +96,17 @@ impl Kong {
         Some(own_servers(&prepared))
     }
 
-    /// Starts the server's keeper if it is missing. If the server stays down, the next observation
-    /// reports that.
+    /// Starts the server's keeper, the process that restarts it, if that is missing. If the server
+    /// stays down, the next observation reports that.
     async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
         let renewed = server.clone();
         let _panicked = spawn_blocking(move || renewed.renew_keeper()).await;
         match server.keep_running() {
             Ok(true) => {
-                tracing::info!(plugin = %server.plugin, "started the keeper of a plugin server again");
+                tracing::info!(
+                    plugin = %server.plugin,
+                    "started the keeper of a plugin server again"
+                );
                 self.server_groups.lock().forget(&server.home());
             }
             Ok(false) => {}
@@ -121,12 +128,14 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
         return recorded;
     };
     let is_serving = serving.contains(server);
+    // A retired server gets no new clients: only the listed workers may still use it.
     let is_retired = matches!(recorded, Clients::Only(_));
 
     let clients = if is_retired && is_serving {
         // Another program has reloaded Kong with a former kong.conf.
         Clients::Any
     } else if !is_retired && !is_serving && recorded.may_any_run(tree) {
+        // A reload has replaced the server, but old workers still run.
         recorded.retire(tree)
     } else {
         // This includes a server without workers yet: the doctor may be about to reload Kong with

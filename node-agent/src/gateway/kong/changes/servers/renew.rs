@@ -1,4 +1,4 @@
-//! Gives the workers of a reload servers that no older worker uses (I23).
+//! Gives the workers of each reload new plugin servers, which no older worker uses (I23).
 //!
 //! go-pdk stores each configuration under a number from Kong, and Kong counts anew after a reload.
 //! In a shared server, an old worker would overwrite one route's configuration with that of
@@ -6,6 +6,7 @@
 //!
 //! So right before each reload, the agent starts a successor of every server that is in use, and
 //! writes its socket into kong.conf and the prepared files.
+//! A server's *home* is its directory, and its *clients* are the workers that may use it.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -88,6 +89,8 @@ impl Kong {
         Ok(next)
     }
 
+    /// Checks that all `servers` are in the agent's own directory.
+    ///
     /// Kong's user can write the prepared files, and must not choose the programs that root runs.
     fn check_in_lua_dir(&self, servers: &[Server]) -> Result<(), Failure> {
         let homes = Server::homes(&self.config.lua_dir);
@@ -119,7 +122,8 @@ impl Kong {
             return Ok(());
         };
         let message = format!(
-            "a reload replaces the plugin servers in {}, which belong to user {owner}; run the command as that user",
+            "a reload replaces the plugin servers in {}, which belong to user {owner}; \
+             run the command as that user",
             self.config.lua_dir.display()
         );
         Err(Failure::new(Code::WRONG_USER, message))
@@ -157,6 +161,7 @@ fn renew(
         return Ok(next);
     };
 
+    // The successor did not start. Only a return to a former release may share the current server.
     let _retried_later = servers::remove(&next.home());
     if !purpose.goes_back() {
         let message = format!(
@@ -184,7 +189,8 @@ pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Opti
         return None;
     };
     let message = format!(
-        "a route may get another route's configuration of {}, so restart Kong; a rollback had to go on without a new server: {reason}",
+        "a route may get another route's configuration of {}, so restart Kong; \
+         a rollback had to go on without a new server: {reason}",
         server.plugin
     );
     (master == tree.master).then(|| Failure::new(Code::PLUGIN_SERVER_SHARED, message))

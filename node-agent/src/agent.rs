@@ -7,7 +7,9 @@
 //! 3. Publish the node's status.
 //! 4. Ask [`reconcile`] for the next [`Action`] and execute it. If there is none, sleep.
 //!
-//! A list of plugins is *proven* once the agent has checked that the running Kong has loaded it.
+//! A list of plugins is *proven* once the agent has checked that the running Kong has loaded it. A
+//! *grant* is the leader's permission to change a plugin. A *link directory* has links to the files
+//! of one list of plugins. *Old workers* are those from before a reload that still finish requests.
 
 mod drain;
 mod enact;
@@ -105,6 +107,7 @@ impl Agent {
         }
     }
 
+    /// The main loop; the module's documentation lists the steps of a turn.
     async fn follow_specs(mut self, shutdown: CancellationToken) {
         self.publish_accepted_spec();
         let mut proof_cache = ProofCache::default();
@@ -160,6 +163,7 @@ impl Agent {
                 repairs.begin(&action, &observed);
                 self.execute(action, spec, &observed).await;
 
+                // A successful change ends with a proof, which the next turn need not repeat.
                 if is_enact && self.ledger.record().proven != observed.proven {
                     proof_cache.record_proof(&observed.kong, self.ledger.record().proven.clone());
                 }
@@ -170,6 +174,7 @@ impl Agent {
                 continue;
             }
 
+            // Nothing is due, so sleep until something may have changed.
             let pause = self.choose_pause(spec, &observed, last_action_at);
             let old_workers = observed.kong.facts.old_workers;
             // All arms only wait, so dropping them loses nothing.
@@ -299,9 +304,11 @@ impl Agent {
         let record = self.ledger.record();
         let mut status = status::compose(spec, observed, &record.attempts, current_step);
         status.task = self.entities.borrow().clone();
+        // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();
-        if let (Some(report), Some(task)) = (&status.configs, spec.and_then(|s| s.configs.as_ref()))
+        if let Some(report) = &status.configs
+            && let Some(task) = spec.and_then(|spec| spec.configs.as_ref())
         {
             status.conditions.extend(report.conditions(task));
         }
@@ -309,6 +316,7 @@ impl Agent {
         send_if_changed(&self.status, status);
     }
 
+    /// Publishes the step that `action` begins, and executes it. The outcome goes into the ledger.
     async fn execute(
         &mut self,
         action: Action,
@@ -383,6 +391,7 @@ impl Agent {
             Action::DeleteIdleLinkDirs => {
                 if let Err(failure) = self.delete_idle_link_dirs(observed).await {
                     tracing::warn!(%failure, "could not delete old generations");
+                    // The action stays due, so without a pause the loop would spin.
                     tokio::time::sleep(IDLE_INTERVAL).await;
                 }
             }
@@ -486,6 +495,7 @@ impl Agent {
         });
     }
 
+    /// Records why the plugin has to wait, and schedules its next try.
     fn retry_later(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
         tracing::info!(%plugin, %grant, %why, "waiting");
         self.ledger.update("ledger.waits", |record| {

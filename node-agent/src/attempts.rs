@@ -31,6 +31,7 @@ const DATABASE_PAUSE_MS: u64 = 1_000;
 /// How many passed preflights a plugin keeps. The release to test and the one to run may differ.
 const KEPT_PASSES: usize = 2;
 
+/// The latest [`Attempt`] of each plugin. The field names are the disk format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Attempts {
     plugins: BTreeMap<PluginName, Attempt>,
@@ -94,7 +95,7 @@ impl Attempt {
         } else {
             &self.passed
         };
-        passed.iter().any(|p| p.as_ref() == release)
+        passed.iter().any(|passed| passed.as_ref() == release)
     }
 
     /// The last shared preflight, if it tested this release of the plugin.
@@ -103,12 +104,9 @@ impl Attempt {
         plugin: &PluginName,
         release: Option<&ReleaseRef>,
     ) -> Option<&SharedPass> {
-        self.shared.as_ref().filter(|shared| {
-            shared
-                .releases
-                .get(plugin)
-                .is_some_and(|r| r.as_ref() == release)
-        })
+        let shared = self.shared.as_ref()?;
+        let tested_release = shared.releases.get(plugin)?;
+        (tested_release.as_ref() == release).then_some(shared)
     }
 }
 
@@ -140,10 +138,12 @@ impl Attempts {
         attempt
     }
 
+    /// Why the agent has given up on the plugin under this grant.
     pub fn failure(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
         self.get(plugin, grant)?.failure.as_ref()
     }
 
+    /// Why the last try under this grant has to be repeated.
     pub fn waiting(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
         self.get(plugin, grant)?.waiting.as_ref()
     }
@@ -188,9 +188,11 @@ impl Attempts {
     ) -> Option<Preflight> {
         let attempt = self.plugins.get(plugin)?;
         let release = wanted.listed.get(plugin);
-        let shared = attempt
-            .shared_pass(plugin, release)
-            .filter(|s| !attempt.has_passed_alone(release, s.how))?;
+        let shared = attempt.shared_pass(plugin, release)?;
+        if attempt.has_passed_alone(release, shared.how) {
+            return None;
+        }
+
         let lacks_one = shared
             .releases
             .iter()
@@ -319,7 +321,10 @@ impl Attempts {
 
         let shared = SharedPass {
             how,
-            releases: plugins.keys().map(|p| (p.clone(), release(p))).collect(),
+            releases: plugins
+                .keys()
+                .map(|plugin| (plugin.clone(), release(plugin)))
+                .collect(),
         };
         for (plugin, grant) in plugins {
             self.succeed(plugin, *grant);
@@ -366,17 +371,21 @@ impl Attempts {
         self.succeed(plugin, grant);
         let attempt = self.entry(plugin, grant);
         attempt.has_passed_under_grant = true;
-        attempt.passed.retain(|p| *p != release);
+
+        // Move the release to the end of the list, and drop the oldest one if that is too long.
+        attempt.passed.retain(|other| *other != release);
         attempt.passed.push(release.clone());
         if attempt.passed.len() > KEPT_PASSES {
             attempt.passed.remove(0);
         }
+
+        // `booted` stays a subset of `passed`.
         if how == Preflight::Boot {
-            attempt.booted.retain(|b| *b != release);
+            attempt.booted.retain(|other| *other != release);
             attempt.booted.push(release);
         }
         let Attempt { passed, booted, .. } = attempt;
-        booted.retain(|b| passed.contains(b));
+        booted.retain(|other| passed.contains(other));
     }
 
     /// Records a success after which every release needs a new preflight.
@@ -392,6 +401,6 @@ impl Attempts {
 
     /// Drops plugins that the spec no longer names.
     pub fn retain(&mut self, keep: impl Fn(&PluginName) -> bool) {
-        self.plugins.retain(|p, _| keep(p));
+        self.plugins.retain(|plugin, _| keep(plugin));
     }
 }

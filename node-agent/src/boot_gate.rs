@@ -1,7 +1,8 @@
-//! The boot gate: `sync --once`, run before Kong starts.
+//! The boot gate: `kctl node-agent sync --once`, run before Kong starts. In a container,
+//! `kctl node-agent run` calls it too.
 //!
-//! It prepares the node so that the next Kong starts with the plugins that its group's
-//! configuration refers to:
+//! It prepares the node so that the next Kong starts with the plugins of the node's *spec*, its
+//! desired state:
 //!
 //! 1. Get the spec from the control plane, or take the last known one if no member answers.
 //! 2. Decide which releases Kong should load ([`plan`]).
@@ -13,8 +14,8 @@
 //! environment that only it knows. An agent that starts later finds everything in place and proves
 //! it without a reload.
 //!
-//! Beside a running agent, the boot gate only deletes stale sockets. It keeps Kong down only for a
-//! plugin; see [`Obstacle`].
+//! Beside a running agent, the boot gate only deletes stale sockets. A failure keeps Kong from
+//! starting only if a plugin would be missing or broken; see [`Obstacle`].
 
 pub mod fallback;
 mod files;
@@ -65,14 +66,22 @@ pub fn command(daemon: Daemon) -> Command {
         .command()
         .about("Prepares plugin files and kong.conf before Kong starts, then exits")
         .after_help(
-            "Exit code 0: Kong may start. Exit code 1: Kong would fail because of a plugin, or lack one.",
+            "Exit code 0: Kong may start. Exit code 1: Kong would fail because of a plugin, \
+             or lack one.",
         )
-        .arg(flag("once").required(true).help("Prepare the node once and exit"))
+        .arg(
+            flag("once")
+                .required(true)
+                .help("Prepare the node once and exit"),
+        )
         .arg(
             wait.value_name("DURATION")
                 .help("How long to wait for the control plane before using its last known spec"),
         )
-        .arg(flag("best-effort").help("Let Kong start with the present files and kong.conf if a step fails"))
+        .arg(
+            flag("best-effort")
+                .help("Let Kong start with the present files and kong.conf if a step fails"),
+        )
 }
 
 /// Runs the boot gate; exit code 0 when Kong may start.
@@ -83,7 +92,8 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
             let prepare = async { prepare_node(&Config::load(&config)?, &options).await };
             let outcome = tokio::select! {
                 () = shutdown.cancelled() => {
-                    let fault = Fault::new(Code::INTERRUPTED, "interrupted before the node was ready");
+                    let message = "interrupted before the node was ready";
+                    let fault = Fault::new(Code::INTERRUPTED, message);
                     Err(Obstacle::Plugin(fault.hint("run it again")))
                 }
                 outcome = prepare => outcome,
@@ -144,8 +154,8 @@ pub struct BootGateOptions {
 pub enum NextStep {
     /// Others start Kong, so the gate first tests that Kong can load the plugins.
     Exits,
-    /// It starts Kong with the values of kong.conf, which is the test. The file is new, so the spec
-    /// alone says which plugins are kctl's.
+    /// The caller starts Kong itself, as in a container, so no separate test is needed. Its
+    /// kong.conf is new, so the spec alone says which plugins are kctl's.
     StartsKong,
 }
 
@@ -174,8 +184,9 @@ impl BootGateOptions {
         match self.next_step {
             NextStep::Exits => "or let Kong start unchanged: --best-effort",
             NextStep::StartsKong => {
-                "or name a directory of `kctl plugin export` in KCTL_FALLBACK_DIR; \
-                 or start Kong with the plugins that this container has: --best-effort, or KCTL_BEST_EFFORT=true"
+                "or name a directory of `kctl plugin export` in KCTL_FALLBACK_DIR; or start \
+                 Kong with the plugins that this container has: --best-effort, or \
+                 KCTL_BEST_EFFORT=true"
             }
         }
     }
@@ -188,6 +199,7 @@ pub struct BootOutcome {
     pub sentence: String,
     /// Kong may lack a plugin or a release that its group has now.
     pub is_incomplete: bool,
+    /// The plugins come from the [`Fallback`], because the node has no spec.
     pub is_fallback: bool,
     /// Why the gate could not test that the plugins load.
     pub untested: Option<Failure>,
@@ -230,6 +242,7 @@ pub async fn prepare_node(
     config: &Config,
     options: &BootGateOptions,
 ) -> Result<BootOutcome, Obstacle> {
+    // Change nothing while an agent or Kong runs.
     let kong_config = config.kong()?;
     if options.next_step == NextStep::Exits {
         stale_sockets::remove_all(&kong_config.prefix).await;
@@ -259,9 +272,9 @@ pub async fn prepare_node(
         mut sources,
     } = look_up_spec(config, wait, options.registers, &mut ledger, status).await;
     let record = ledger.record();
-    // A container goes on even then: its kong.conf is new, and needs the plugins that the node
-    // keeps.
-    if is_released(record) && options.next_step == NextStep::Exits {
+    // A decommissioned node stays unchanged, except in a container: there kong.conf is new, and
+    // needs the plugins that the node keeps.
+    if is_decommissioned(record) && options.next_step == NextStep::Exits {
         return Ok(BootOutcome::unchanged(DECOMMISSIONED_MESSAGE));
     }
     let spec =
@@ -277,6 +290,7 @@ pub async fn prepare_node(
         sources.insert(0, Box::new(fallback.clone()));
     }
 
+    // Decide which releases Kong should load.
     let mut wanted = choose_plugins(options, spec.as_ref(), record, &observed)?;
     let managed_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
 
@@ -303,6 +317,8 @@ pub async fn prepare_node(
         .await
         .map_err(to_fault)
         .map_err(Obstacle::from_file_fault)?;
+
+    // Link the files, and test that Kong loads them.
     let untested = link_and_test(
         &kong,
         &packages,
@@ -352,7 +368,7 @@ fn choose_spec_timeout(options: &BootGateOptions, record: &LedgerState) -> Durat
     // After a start from the fallback, an earlier container of the pod has waited already.
     let has_waited = options.fallback.is_some() && record.fallback.is_some();
     // A decommissioned node gets no answer. It only checks whether the decommission was cancelled.
-    if is_released(record) || has_waited {
+    if is_decommissioned(record) || has_waited {
         options.wait.min(SHORT_WAIT)
     } else {
         options.wait
@@ -414,8 +430,8 @@ async fn link_and_test(
     };
 
     let outcome = match next_step {
-        // Under `run`, Kong's query starts the servers, so that a command that needs none gets
-        // none.
+        // Set the servers of Go plugins up without starting them. Kong's query command starts them,
+        // so a command that needs no server gets none.
         NextStep::StartsKong => kong.set_up_servers(wanted).await.map(|()| None),
         NextStep::Exits => test_plugins(kong, wanted, &environment).await,
     };
@@ -487,7 +503,7 @@ fn choose_spec(
 }
 
 /// Whether the node was decommissioned and keeps its plugins.
-fn is_released(record: &LedgerState) -> bool {
+fn is_decommissioned(record: &LedgerState) -> bool {
     record.spec.as_ref().is_some_and(|spec| spec.released)
 }
 
@@ -501,7 +517,7 @@ pub(crate) fn to_fault(failure: Failure) -> Fault {
 /// everything is in place.
 fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
     let record = Ledger::peek(&config.state_dir)?;
-    if is_released(&record) {
+    if is_decommissioned(&record) {
         return Ok(DECOMMISSIONED_MESSAGE.into());
     }
 
@@ -546,13 +562,14 @@ fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
 /// The obstacle for a node that the gate cannot prepare because an agent runs.
 fn not_ready(why: &str) -> Obstacle {
     let message = format!(
-        "Kong is not ready to start: {why}. A running agent manages this node, so nothing was changed"
+        "Kong is not ready to start: {why}. A running agent manages this node, so nothing was \
+         changed"
     );
     let hint = "stop the agent, run this, then start Kong and the agent";
     Obstacle::Plugin(Fault::new(Code::AGENT_RUNNING, message).hint(hint))
 }
 
-/// Builds [`Prepared::sentence`].
+/// Builds [`BootOutcome::sentence`].
 fn describe_outcome(
     wanted: &WantedPlugins,
     no_spec_reason: Option<&NoSpecReason>,

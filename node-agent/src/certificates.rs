@@ -34,6 +34,7 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// certificate looks old.
 const RENEW_EVERY: Duration = Duration::from_secs(3_600);
 
+/// The node's certificate and the authorities that it trusts. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     node: NodeId,
@@ -51,6 +52,7 @@ struct JoinCredentials {
     network: Arc<dyn Network>,
 }
 
+/// Where the certificates come from.
 #[derive(Clone, Debug)]
 enum Source {
     /// The cluster issues them, and the agent keeps them in this file.
@@ -77,8 +79,8 @@ pub fn read_join_token(config: &Config) -> Result<Option<Token>, Fault> {
     let Some(mut token) = join_token(config.join_token.as_deref())? else {
         return Ok(None);
     };
-    // The configured addresses may be the only ones in reach. The token must not travel in the
-    // clear.
+    // Try the configured addresses first, because they may be the only ones in reach. Always use
+    // TLS for them: the token must not travel in the clear.
     let configured = config
         .control_plane
         .iter()
@@ -211,10 +213,14 @@ impl Certificates {
         };
         Err(Fault::new(
             Code::JOIN_TOKEN_REQUIRED,
-            format!("node {} needs a token to join the cluster: {why}", self.node),
+            format!(
+                "node {} needs a token to join the cluster: {why}",
+                self.node
+            ),
         )
         .hint(format!(
-            "on a machine with kctl: kctl node token create --group {}; then set KCTL_JOIN_TOKEN here",
+            "on a machine with kctl: kctl node token create --group {}; then set \
+             KCTL_JOIN_TOKEN here",
             config.group
         )))
     }
@@ -281,13 +287,16 @@ impl Certificates {
         let outcome = read_operator_files(files).and_then(|material| self.keys.replace(material));
         self.keys.record_renewal(&outcome);
         if let Err(fault) = outcome {
-            tracing::warn!(%fault, "cannot use the files in [tls]; keeping the present certificate");
+            tracing::warn!(
+                %fault,
+                "cannot use the files in [tls]; keeping the present certificate"
+            );
         }
     }
 
-    /// Follows the cluster's authorities in `trusted`, and renews the certificate if it is old or
-    /// the newest one did not issue it. Returns whether to connect again, so that the leader sees
-    /// the certificate of a new authority.
+    /// Trusts the cluster's certificate authorities in `trusted`. Renews the certificate if it is
+    /// old, or if the newest authority did not issue it. Returns true in the latter case: the
+    /// caller has to reconnect, so that the leader sees the new certificate.
     ///
     /// # Errors
     /// Those of the request; the former certificate still counts.
@@ -328,8 +337,8 @@ impl Certificates {
         Ok(changes_authority)
     }
 
-    /// Renews a certificate that expired while the agent or the cluster was off. No session begins
-    /// with it.
+    /// Renews a certificate that expired while the agent or the cluster was off. Members accept an
+    /// expired certificate for a renewal, but not for a session.
     ///
     /// # Errors
     /// Those of the request: `CERTIFICATE_EXPIRED` if it is too late, `CERTIFICATE_REVOKED`.
@@ -351,7 +360,8 @@ impl Certificates {
             })
             .await;
         let answer = response.map_err(leader::fault)?.into_inner();
-        // The members of a cluster that was encrypted later still have addresses with http://.
+        // Always use TLS from now on: the members of a cluster that was encrypted later still have
+        // addresses with http://.
         self.adopt(Material {
             chain: answer.chain,
             key,

@@ -1,5 +1,5 @@
-//! `run`: the first process of Kong's container. It passes the boot gate, starts Kong, and keeps
-//! the agent beside it.
+//! `kctl node-agent run`: the first process of Kong's container. It gets the group's plugins (the
+//! *boot gate*), starts Kong, and keeps the agent running beside it.
 //!
 //! ```text
 //! run ──▶ boot gate ──▶ a job: becomes the command
@@ -10,8 +10,9 @@
 //! A command that runs Kong in the foreground is a *node*. Any other command, such as
 //! `kong migrations up`, is a *job*: it gets the group's plugins, but no agent.
 //!
-//! With a fallback or `--best-effort`, the command also starts without a member. The agent joins
-//! once one answers, and then treats the missing plugins like any other change of its spec.
+//! With a *fallback* (a directory of exported plugins) or `--best-effort`, the command also starts
+//! while no member of the control plane answers. The agent joins once one does, and then treats the
+//! missing plugins like any other change of its spec.
 //!
 //! The container's own files may be read-only, so the agent edits a copy of kong.conf
 //! ([`kong_settings`]).
@@ -59,11 +60,11 @@ use signals::Signals;
 use supervisor::Supervisor;
 
 const AFTER_HELP: &str = "\
-`kong docker-start`, and `kong start` in the foreground, are a node. Any other command only gets the group's plugins. \
-The exit code is that of the command.
+`kong docker-start`, and `kong start` in the foreground, are a node. Any other command only \
+gets the group's plugins. The exit code is that of the command.
 
-The settings are variables: KCTL_JOIN_TOKEN or KCTL_JOIN_TOKEN_FILE, KCTL_SERVER, KCTL_INSECURE, KCTL_GROUP, KCTL_NODE, \
-KCTL_DIR, KCTL_FORGET_AFTER, KCTL_FALLBACK_DIR, KCTL_BEST_EFFORT and KCTL_WAIT.";
+The settings are variables: KCTL_JOIN_TOKEN or KCTL_JOIN_TOKEN_FILE, KCTL_SERVER, KCTL_INSECURE, \
+KCTL_GROUP, KCTL_NODE, KCTL_DIR, KCTL_FORGET_AFTER, KCTL_FALLBACK_DIR, KCTL_BEST_EFFORT and KCTL_WAIT.";
 
 /// The command line of `run`.
 pub fn command(daemon: Daemon) -> clap::Command {
@@ -86,18 +87,27 @@ pub fn command(daemon: Daemon) -> clap::Command {
         // `Settings` reads the variable, so that an empty one does not hide the token in a file.
         .mut_arg("join-token", |token| token.env(None))
         .mut_arg("config", |config| {
-            config.required(false).help("A TOML file with further settings of the agent")
+            config
+                .required(false)
+                .help("A TOML file with further settings of the agent")
         })
         .arg(best_effort.help(
-            "If the group's plugins are unavailable, start with those that the container has, and join later. \
-             Also KCTL_BEST_EFFORT=true",
+            "If the group's plugins are unavailable, start with those that the container has, \
+             and join later. Also KCTL_BEST_EFFORT=true",
         ))
-        .arg(wait.help("How long a new node waits for a member. Default: 30s; 3s with a fallback, 5s with --best-effort. Also KCTL_WAIT"))
-        .arg(command_line.value_parser(value_parser!(OsString)).help("The container's entrypoint and its arguments"))
+        .arg(wait.help(
+            "How long a new node waits for a member. Default: 30s; 3s with a fallback, 5s \
+             with --best-effort. Also KCTL_WAIT",
+        ))
+        .arg(
+            command_line
+                .value_parser(value_parser!(OsString))
+                .help("The container's entrypoint and its arguments"),
+        )
 }
 
-/// Runs `run`. The process ends with the exit code of the command, or with 1 if the command was not
-/// started.
+/// The entry point. The process ends with the exit code of the user's command, or with 1 if that
+/// was not started.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.run_main(command(daemon), args, |args, file, _| {
         let command_line: Vec<OsString> = args
@@ -124,6 +134,8 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 /// Prepares the container and runs the user's command. Returns its exit code.
 async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault> {
     let mut signals = Signals::listen()?;
+
+    // Read the command line, kctl's settings and Kong's.
     let variables: Variables = process::utf8_variables(std::env::vars_os()).collect();
     let invocation = Invocation::of(command_line);
     let mut settings = Settings::read(options, &variables)?;
@@ -135,6 +147,7 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
     let fallback = settings.fallback.take();
     let wait = settings.wait;
 
+    // Derive the agent's configuration from them.
     let directory = Directory::choose(&variables)?;
     let (agent_toml, config) =
         settings.agent_config(&directory, &invocation, &invocation.prefix(&kong))?;
@@ -162,6 +175,7 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
     };
     Directory::write(&directory.kong_conf(), kong.conf_text())?;
 
+    // Get the plugins, and add them to the copy of kong.conf.
     let gate = BootGateOptions {
         wait,
         best_effort,
@@ -169,20 +183,21 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
         registers: is_node,
         next_step: NextStep::StartsKong,
     };
-    let prepared = match pass_boot_gate(config, &gate, &mut signals).await? {
-        GateEnd::Passed(prepared) => prepared,
+    let boot_outcome = match pass_boot_gate(config, &gate, &mut signals).await? {
+        GateEnd::Passed(boot_outcome) => boot_outcome,
         GateEnd::Interrupted(signal) => return Ok(signal_exit_code(signal.as_raw())),
     };
 
     if is_node {
         container
-            .run_node(&prepared, &agent_toml, prefix, options, signals)
+            .run_node(&boot_outcome, &agent_toml, prefix, options, signals)
             .await
     } else {
-        container.run_job(&prepared, &gate, signals).await
+        container.run_job(&boot_outcome, &gate, signals).await
     }
 }
 
+/// How the boot gate has ended, unless it failed.
 enum GateEnd {
     Passed(BootOutcome),
     /// A stop signal arrived first.
@@ -222,17 +237,19 @@ impl Container<'_> {
     /// Runs a job. Usually the job replaces this process; [`job`] tells when it has to be watched.
     async fn run_job(
         &self,
-        prepared: &BootOutcome,
+        boot_outcome: &BootOutcome,
         gate: &BootGateOptions,
         mut signals: Signals,
     ) -> Result<i32, Fault> {
         tracing::info!(
-            "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
+            "the command is not `kong docker-start` or `kong start` in the foreground, so no \
+             agent runs"
         );
-        let is_watched = prepared.is_degraded(gate.best_effort)
+        let plugins = &boot_outcome.plugins;
+        let is_watched = boot_outcome.is_degraded(gate.best_effort)
             || tokio::select! {
                 signal = signals.next_stop() => return Ok(signal_exit_code(signal.as_raw())),
-                fails = job::fails_to_load(&self.config, &self.kong, &prepared.plugins) => fails,
+                fails = job::fails_to_load(&self.config, &self.kong, plugins) => fails,
             };
         if !is_watched {
             match exec(self.build_command()?)? {}
@@ -240,7 +257,7 @@ impl Container<'_> {
 
         let code = job::run(self.build_command()?, &self.directory, signals).await?;
         if code != 0 {
-            self.explain_failure(prepared).await;
+            self.explain_failure(boot_outcome).await;
         }
         Ok(code)
     }
@@ -248,7 +265,7 @@ impl Container<'_> {
     /// Runs Kong and its agent under the supervisor, until Kong ends.
     async fn run_node(
         &self,
-        prepared: &BootOutcome,
+        boot_outcome: &BootOutcome,
         agent_toml: &str,
         prefix: PathBuf,
         options: &Options,
@@ -264,7 +281,7 @@ impl Container<'_> {
 
         let exit = supervisor.run(signals).await;
         if exit.has_failed_to_start {
-            self.explain_failure(prepared).await;
+            self.explain_failure(boot_outcome).await;
         }
         Ok(exit.code)
     }
@@ -308,9 +325,9 @@ impl Container<'_> {
         Ok(command)
     }
 
-    async fn explain_failure(&self, prepared: &BootOutcome) {
+    async fn explain_failure(&self, boot_outcome: &BootOutcome) {
         let stderr = Stderr::read(&self.directory.copy_of(Stream::Error));
-        failed_start::explain(&self.config, prepared, &stderr).await;
+        failed_start::explain(&self.config, boot_outcome, &stderr).await;
     }
 }
 
@@ -328,14 +345,14 @@ pub fn find_running_kong() -> Option<(KongConfig, PathBuf)> {
 
 /// Logs what the command starts with. With `--best-effort`, it also starts after a failed gate.
 fn announce(
-    prepared: Result<BootOutcome, Fault>,
+    boot_outcome: Result<BootOutcome, Fault>,
     gate: &BootGateOptions,
 ) -> Result<BootOutcome, Fault> {
-    let prepared = match prepared {
-        Ok(prepared) if prepared.is_degraded(gate.best_effort) => prepared,
-        Ok(prepared) => {
-            tracing::info!("{}", prepared.sentence);
-            return Ok(prepared);
+    let boot_outcome = match boot_outcome {
+        Ok(boot_outcome) if boot_outcome.is_degraded(gate.best_effort) => boot_outcome,
+        Ok(boot_outcome) => {
+            tracing::info!("{}", boot_outcome.sentence);
+            return Ok(boot_outcome);
         }
         Err(fault) if gate.best_effort => {
             tracing::warn!(hint = fault.hint, "{fault}");
@@ -344,21 +361,22 @@ fn announce(
         Err(fault) => return Err(fault),
     };
 
-    let how = match prepared.is_fallback {
-        true => "starting from the fallback in KCTL_FALLBACK_DIR",
-        false => "--best-effort: starting with the plugins that this container has",
+    let how = if boot_outcome.is_fallback {
+        "starting from the fallback in KCTL_FALLBACK_DIR"
+    } else {
+        "--best-effort: starting with the plugins that this container has"
     };
-    tracing::warn!("{how}: {}", prepared.sentence);
+    tracing::warn!("{how}: {}", boot_outcome.sentence);
     if gate.registers {
         tracing::warn!(
-            "Kong rejects a configuration that uses a missing plugin. Once a member accepts this node, \
-             its agent gets the group's plugins and reloads Kong"
+            "Kong rejects a configuration that uses a missing plugin. Once a member accepts \
+             this node, its agent gets the group's plugins and reloads Kong"
         );
     }
-    Ok(prepared)
+    Ok(boot_outcome)
 }
 
-/// Replaces this process with `command`.
+/// Replaces this process with `command`. Returns only if that fails.
 fn exec(mut command: Command) -> Result<Infallible, Fault> {
     let error = command.exec();
     Err(spawn_fault(&command, &error))
@@ -369,8 +387,14 @@ fn spawn_fault(command: &Command, error: &std::io::Error) -> Fault {
         std::io::ErrorKind::NotFound => Code::KONG_NOT_FOUND,
         _ => Code::KONG_NOT_RUNNABLE,
     };
-    Fault::new(code, format!("cannot run {}: {error}", command.get_program().display()))
-        .hint("name the image's entrypoint: kctl node-agent run -- /docker-entrypoint.sh kong docker-start")
+    Fault::new(
+        code,
+        format!("cannot run {}: {error}", command.get_program().display()),
+    )
+    .hint(
+        "name the image's entrypoint: kctl node-agent run -- /docker-entrypoint.sh kong \
+         docker-start",
+    )
 }
 
 /// The exit code that a shell gives a process that a signal ended.

@@ -51,7 +51,10 @@ impl DirectoryLock {
                         Code::AGENT_RUNNING,
                         format!("another agent uses {}", directory.display()),
                     )
-                    .hint("stop the other agent, or give each agent its own Kong and its own directories"));
+                    .hint(
+                        "stop the other agent, or give each agent its own Kong and its own \
+                         directories",
+                    ));
                 }
             }
         }

@@ -80,7 +80,10 @@ pub const HEADROOM: u64 = 4 << 20;
 /// then, and a second sync may wrongly report success.
 pub fn sync(file: &File) {
     if let Err(error) = file.sync_all() {
-        tracing::error!(%error, "{}: exiting, because the content of the disk is unknown", Code::SYNC_FAILED);
+        tracing::error!(
+            %error,
+            "{}: exiting, because the content of the disk is unknown", Code::SYNC_FAILED
+        );
         std::process::exit(EXIT_DISK_STATE_UNKNOWN);
     }
 }

@@ -134,6 +134,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         network,
         rejection,
     } = ports;
+
+    // Open the node's state, its certificate and its plugin files.
     let mut ledger = Ledger::lock(&config)?;
     let certificates = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
@@ -160,6 +162,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         ..NodeStatus::default()
     };
 
+    // Create the channels between the tasks.
     let first_member = CurrentMember::configured(&control_plane[0]);
     let (specs_tx, specs_rx) = mpsc::channel(SPEC_QUEUE_CAPACITY);
     let (status_tx, status_rx) = watch::channel(first_status);
@@ -169,6 +172,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let (config_report_tx, config_report_rx) = watch::channel(None);
     let (member_tx, member_rx) = watch::channel(first_member);
 
+    // Start the session and the two workers.
     let leader = Arc::new(LeaderClient {
         node: config.node.clone(),
         current: member_rx.clone(),
@@ -208,6 +212,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         shutdown.clone(),
     ));
 
+    // The main loop runs in this task.
     let agent = Agent {
         gateway,
         artifacts: Arc::new(Downloads {

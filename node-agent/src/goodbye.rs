@@ -68,7 +68,10 @@ pub async fn say(config: &Config, ending: Ending) {
     match outcome {
         Ok(()) => tracing::info!("this node has left the cluster"),
         Err(fault) => {
-            tracing::warn!(%fault, "cannot say goodbye; the cluster will forget this node by itself")
+            tracing::warn!(
+                %fault,
+                "cannot say goodbye; the cluster will forget this node by itself"
+            )
         }
     }
 }

@@ -63,14 +63,15 @@ pub struct LedgerState {
     /// Plugins whose files were restored after others changed them, without a reload of Kong since.
     #[serde(default)]
     pub tainted: BTreeSet<PluginName>,
-    /// Plugins that the agent leaves unchanged after the node has moved to a cluster of another
-    /// epoch. The value is the release that this cluster had enabled then, if any. The cluster
-    /// decided that without this node, so the agent waits until it wants something else.
+    /// Plugins that the agent leaves unchanged after the node has moved to a restored cluster,
+    /// whose specs may be out of date. The value is the release that the cluster had enabled at the
+    /// move, if any. The hold ends when the cluster enables something else.
     #[serde(default)]
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Whether the node is in its load balancer.
     #[serde(default)]
     pub traffic: DrainState,
+    /// Releases that were put into kong.conf while Kong was down.
     #[serde(default)]
     pub next_start: NextStart,
     /// A container started without a spec. The plugins that its first spec enables become kctl's
@@ -80,6 +81,7 @@ pub struct LedgerState {
     /// The plugins of the fallback, if the container's Kong was started with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<BTreeMap<PluginName, ReleaseRef>>,
+    /// Plugins that the user had listed before an operation made them kctl's.
     #[serde(default, skip_serializing_if = "Takeovers::is_empty")]
     pub takeovers: Takeovers,
 }
@@ -88,6 +90,7 @@ impl LedgerState {
     /// Counts another start of the agent. All other state stays, above all the fences.
     pub fn restart(&mut self) {
         self.boot += 1;
+        // A mutant is a bug that tests switch on, to show that they would catch it.
         if Mutant::FenceForgotten.is_planted() {
             self.spec = None;
         }
@@ -174,24 +177,14 @@ impl LedgerState {
 
     /// Makes `spec` the current one. The caller has checked it with [`Self::admits`].
     pub fn follow(&mut self, spec: NodeSpec) {
-        if self
+        let changes_epoch = self
             .spec
             .as_ref()
-            .is_some_and(|current| current.epoch != spec.epoch)
-        {
-            // Log positions of the two clusters are not comparable.
+            .is_some_and(|current| current.epoch != spec.epoch);
+        if changes_epoch {
+            // Attempts refer to log positions, and those of the two clusters are not comparable.
             self.attempts = Attempts::default();
-            self.held = self
-                .proven
-                .listed
-                .keys()
-                .map(|plugin| (plugin.clone(), None))
-                .collect();
-            self.held.extend(
-                spec.plugins
-                    .iter()
-                    .map(|(plugin, plugin_spec)| (plugin.clone(), plugin_spec.enabled.clone())),
-            );
+            self.hold_all_plugins(&spec);
         }
 
         // A plugin is no longer held once the cluster wants something else for it.
@@ -200,13 +193,30 @@ impl LedgerState {
                 .get(plugin)
                 .is_none_or(|plugin_spec| plugin_spec.enabled == *held)
         });
-        self.attempts.retain(|p| spec.plugins.contains_key(p));
+        self.attempts
+            .retain(|plugin| spec.plugins.contains_key(plugin));
+
         if std::mem::take(&mut self.takes_over) {
-            let enabled = spec.plugins.iter().filter(|(_, p)| p.enabled.is_some());
+            let enabled = spec
+                .plugins
+                .iter()
+                .filter(|(_, plugin_spec)| plugin_spec.enabled.is_some());
             self.managed
                 .extend(enabled.map(|(plugin, _)| plugin.clone()));
         }
         self.spec = Some(spec);
+    }
+
+    /// Holds the plugins that the node runs, and those in the first `spec` of a new epoch.
+    fn hold_all_plugins(&mut self, spec: &NodeSpec) {
+        self.held.clear();
+        for plugin in self.proven.listed.keys() {
+            self.held.insert(plugin.clone(), None);
+        }
+        for (plugin, plugin_spec) in &spec.plugins {
+            self.held
+                .insert(plugin.clone(), plugin_spec.enabled.clone());
+        }
     }
 }
 
@@ -287,6 +297,7 @@ impl Ledger {
         ledger.check_node(state_dir, node)
     }
 
+    /// Locks the directory and reads the file. Without a file, this is a new installation.
     fn read(dir: &Path) -> Result<Self, Fault> {
         let failed = |e| state_dir_fault(dir, &e);
         fs::create_dir_all(dir).map_err(failed)?;

@@ -1,8 +1,9 @@
 //! Tracks *arranged* releases: those that the agent put into kong.conf while Kong was down.
 //!
-//! Such a release replaces the proven one in the ledger at once: the former release may be why Kong
-//! is down, so nothing may return to it untested. It is reported as loaded only after Kong has
-//! started and the proof holds.
+//! The ledger's *proven* list is the last one that Kong was seen to run, and the target of a
+//! rollback. An arranged release enters that list at once, because the former release may be why
+//! Kong is down. So this type remembers that the release has not run yet. The agent reports it as
+//! loaded only after Kong has started with it.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,15 +1,17 @@
 //! Manages plugin files on the node: how each install method places and removes them.
 //!
-//! A *placement* is a release with the method that put it on the node. The agent keeps a directory,
-//! the *slot*, for each. *Extras* are the modules of a release outside `kong/plugins/<plugin>`.
-//! The *staged* files are those that the slot refers to. The *placed* files are those that Kong
-//! loads. The two differ only for a shared LuaRocks tree, which is filled from the slot.
+//! - A *placement* is a release with the method that put it on the node.
+//! - Its *slot* is the directory that the agent keeps for it.
+//! - Its *extras* are its modules outside `kong/plugins/<plugin>`.
+//! - Its *staged* files are those that the slot refers to, and its *placed* files are those that
+//!   Kong loads. The two differ only for a shared LuaRocks tree, which is filled from the slot.
 //!
 //! ```text
-//! <lua_dir>/{store,luarocks,path}/<plugin>/…   one slot for each placement, see [`slot`]
-//! <lua_dir>/gen/<n>/kong/plugins/<plugin> ->   its files: in the slot, in a shared tree, or in a directory of others
-//! <lua_dir>/gen/<n>/resty/foo.lua ->           modules packed with a plugin, one link each
-//! <lua_dir>/run/<id>/                          the server of a release in Go, see [`crate::servers`]
+//! <lua_dir>/{store,luarocks,path}/<plugin>/…   one slot for each placement
+//! <lua_dir>/gen/<n>/                           a link directory, for one list of plugins
+//! <lua_dir>/gen/<n>/kong/plugins/<plugin>      a link to the plugin's placed files
+//! <lua_dir>/gen/<n>/resty/foo.lua              a link to an extra
+//! <lua_dir>/run/<id>/                          the server of a release in Go
 //! <lua_dir>/staging, <lua_dir>/trash           temporary: files being placed or deleted
 //! ```
 //!
@@ -207,7 +209,7 @@ impl Packages {
 
     /// Whether the staged files still match the release.
     pub fn verify(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        // Executables are too large to hash for every change of any plugin.
+        // Executables are too large to hash for every change of any plugin, so use the cache.
         if self.is_in_go(plugin, placement) {
             self.is_intact(plugin, placement)
         } else {
@@ -215,10 +217,12 @@ impl Packages {
         }
     }
 
+    /// Whether the release is a plugin in Go. Only such a release has a dump file.
     fn is_in_go(&self, plugin: &PluginName, placement: &Placement) -> bool {
         placement.method.is_store() && self.staged_dir(plugin, placement).join(DUMP_FILE).is_file()
     }
 
+    /// Hashes the staged files, and compares them with the release's digest.
     fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let dir = self.staged_dir(plugin, placement);
         let root = self.staged_root(plugin, placement);

@@ -1,7 +1,7 @@
 //! Decides what the agent does next: a pure function of the spec and the observed node.
 //!
-//! Level-triggered: it depends only on the present state, not on how the node got there. The shell
-//! executes the first action, observes, and calls this again.
+//! Level-triggered: it depends only on the present state, not on how the node got there. The
+//! agent's loop executes the first action, observes, and calls this again.
 //!
 //! It first decides for each plugin alone (`round.rs`), and then combines the decisions:
 //!
@@ -47,6 +47,7 @@ pub struct NodeObservation {
     /// Releases on the node, each with the method that placed it. Their files were synced and then
     /// hashed again.
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
+    /// Stored releases that cannot be loaded together.
     pub conflicts: Conflicts,
     /// The last proven configuration. The agent restores it when a new one fails.
     pub proven: WantedPlugins,
@@ -58,11 +59,12 @@ pub struct NodeObservation {
     pub rollback_due: bool,
     /// Plugins that this agent has ever listed. It leaves all other names in the directive alone.
     pub managed: BTreeSet<PluginName>,
+    /// Plugins that the user had listed before an operation made them kctl's.
     pub takeovers: Takeovers,
     /// Whether there are link directories that neither kong.conf, nor the prepared configuration,
     /// nor a proof names.
     pub has_idle_link_dirs: bool,
-    /// What the agent did not remove because it was not its own, and a start from the fallback.
+    /// Warnings for the status: files of others that a removal left, or a start from the fallback.
     pub notices: Vec<Failure>,
     /// Placements whose files no longer match the release.
     pub damaged: BTreeMap<PluginName, BTreeSet<Placement>>,
@@ -139,7 +141,8 @@ pub fn reconcile(
         return plan_actions(spec, observed, attempts, now);
     }
 
-    // The files are restored, but Kong may need a fix before it can start and end the rollback.
+    // A rollback is due. If Kong is down, it may need a fixed release before it can start and so
+    // end the rollback. Allow only the actions that lead to such a fix.
     let mut actions = Vec::new();
     if is_ready_to_start(observed) {
         actions = plan_actions(spec, observed, attempts, now);
@@ -160,6 +163,7 @@ fn is_ready_to_start(observed: &NodeObservation) -> bool {
         && observed.kong.conf_link_dir == observed.proven.link_dir
 }
 
+/// Plans the actions that the spec asks for, regardless of a pending rollback.
 fn plan_actions(
     spec: &NodeSpec,
     observed: &NodeObservation,
@@ -176,6 +180,7 @@ fn plan_actions(
         return action.into_iter().collect();
     }
 
+    // Kong has started with releases that were put into kong.conf while it was down.
     if observed.next_start.is_awaited()
         && observed.kong.facts.state == KongState::Running
         && observed.proof_holds
@@ -214,13 +219,8 @@ fn plan_actions(
         awaiting_reload.retain(is_rescue);
     }
 
-    // Where the policy asks for it, drain the node before the reload. A rescue goes on if that
-    // fails.
-    let must_drain = observed.policy.drains
-        && observed.drain_state != DrainState::Out
-        && !(has_rescue && observed.hook_failure.is_some());
     match plan_reload(&awaiting_reload, &rounds, spec, observed, now) {
-        Some(Action::Enact { plugins, .. }) if must_drain => {
+        Some(Action::Enact { plugins, .. }) if must_drain_first(observed, has_rescue) => {
             actions.extend(drain(observed, plugins));
         }
         Some(action) => actions.push(action),
@@ -235,6 +235,7 @@ fn plan_actions(
         actions.push(Action::DeleteIdleLinkDirs);
     }
 
+    // Outside of an operation, a passive agent only cleans up.
     let has_operation = spec
         .plugins
         .values()
@@ -246,6 +247,13 @@ fn plan_actions(
 
     actions.sort_by_key(|action| rank(action, has_rescue));
     actions
+}
+
+/// Whether the node still has to leave its load balancer before a reload. A rescue goes on if the
+/// hook for that has failed.
+fn must_drain_first(observed: &NodeObservation, has_rescue: bool) -> bool {
+    let skips_drain = has_rescue && observed.hook_failure.is_some();
+    observed.policy.drains && observed.drain_state != DrainState::Out && !skips_drain
 }
 
 /// Keeps the plugins whose reload waits neither for old workers nor for a companion.
@@ -330,6 +338,7 @@ fn plan_reload(
     observed: &NodeObservation,
     now: Timestamp,
 ) -> Option<Action> {
+    // Keep the interval between reloads, except for the return to a former release.
     let is_too_soon = observed
         .last_reload
         .is_some_and(|at| now.since(at) < observed.policy.reload_interval_ms);
@@ -391,10 +400,10 @@ fn choose_reload_batch<'a>(
         .filter(|round| round.attempts.must_go_alone(round.plugin, round.spec.grant))
         .collect();
 
-    let batch: Vec<&PluginRound<'_>> = if suspects
+    let is_suspect_required = suspects
         .iter()
-        .any(|round| round.is_required_but_unlisted())
-    {
+        .any(|round| round.is_required_but_unlisted());
+    let batch: Vec<&PluginRound<'_>> = if is_suspect_required {
         required.collect()
     } else if let Some(suspect) = suspects.first() {
         vec![suspect]
@@ -402,6 +411,7 @@ fn choose_reload_batch<'a>(
         awaiting_reload.iter().copied().chain(required).collect()
     };
 
+    // The companions of a plugin include the plugin itself.
     let names: BTreeSet<_> = batch
         .iter()
         .filter_map(|round| round.companions(spec))
@@ -473,8 +483,8 @@ pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObserva
     check_plugin(plugin, spec, observed, |round| round.is_foreign())
 }
 
-/// Whether the agent does not change the plugin, because its spec is older than the move of this
-/// node to this cluster.
+/// Whether the agent leaves the plugin unchanged, because the cluster was restored from a backup
+/// and its spec may be out of date.
 pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
     check_plugin(plugin, spec, observed, |round| round.is_held())
 }

@@ -66,7 +66,8 @@ pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
         && !config.ephemeral
     {
         tracing::warn!(
-            "{exposure}, so others can replace the agent's files; choose a state_dir that only root can change"
+            "{exposure}, so others can replace the agent's files; choose a state_dir that \
+             only root can change"
         );
     }
     let Some(former) = former_lua_dir

@@ -65,6 +65,7 @@ impl Repairs {
         }
         self.lacked_database = lacks_database;
 
+        // Reset the count after a new grant, or when the node is cured.
         let grant = spec.and_then(|spec| spec.plugins.values().map(|plugin| plugin.grant).max());
         let fault = spec.and_then(|spec| describe_fault(spec, observed, proof_failure));
         if fault.is_some() {
@@ -81,7 +82,8 @@ impl Repairs {
             return None;
         }
         let message = format!(
-            "the agent stopped reloading Kong, because {MAX_RELOADS} reloads did not cure this: {fault}"
+            "the agent stopped reloading Kong, because {MAX_RELOADS} reloads did not cure \
+             this: {fault}"
         );
         Some(Failure::new(Code::REPAIR_STOPPED, message))
     }

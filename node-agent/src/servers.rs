@@ -141,8 +141,8 @@ impl Server {
         }
     }
 
-    /// The server of the same release in `home`, if that is one of its homes. Others may have
-    /// deleted it.
+    /// The server in `home`, if that is a home of the same release. If others have deleted the
+    /// home, its name decides.
     pub fn sibling_at(&self, home: &Path) -> Option<Self> {
         let sibling = Self {
             id: home.file_name()?.to_str()?.to_owned(),
@@ -247,6 +247,7 @@ impl Server {
         Some(recorded_user)
     }
 
+    /// The server's environment variables.
     pub fn variables(&self) -> Variables {
         read_json(&self.home().join(VARIABLES_FILE)).unwrap_or_default()
     }
@@ -255,18 +256,20 @@ impl Server {
         read_json::<Record>(&self.home().join(RECORD_FILE))?.prefix
     }
 
-    /// Tells other processes that a successor is being set up, until the file is dropped. Other
-    /// users cannot open that file.
+    /// Takes a lock that tells other processes that a successor is being set up. It lasts until the
+    /// result is dropped. The lock is on `variables.json`, because other users cannot open that.
     pub fn lock_for_renewal(&self) -> Option<File> {
         guarded::open(&self.home().join(VARIABLES_FILE))
             .ok()
             .filter(lock_with_timeout)
     }
 
+    /// Whether a process holds the lock of [`Self::lock_for_renewal`].
     pub fn is_being_renewed(&self) -> bool {
         is_locked(&self.home().join(VARIABLES_FILE))
     }
 
+    /// Whether the home is complete.
     pub fn is_set_up(&self) -> bool {
         self.keeper().is_file()
             && self.work_dir().is_dir()
@@ -334,7 +337,8 @@ impl Server {
         let socket = self.socket();
         if socket.as_os_str().len() > MAX_SOCKET_PATH_BYTES {
             let message = format!(
-                "the socket {} would have more than {MAX_SOCKET_PATH_BYTES} bytes; shorten lua_dir or the plugin's name",
+                "the socket {} would have more than {MAX_SOCKET_PATH_BYTES} bytes; shorten \
+                 lua_dir or the plugin's name",
                 socket.display()
             );
             return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
@@ -363,6 +367,8 @@ impl Server {
         };
 
         make_directories(&home)?;
+
+        // Give the working directory to the server's user. A new user starts with an empty one.
         let has_other_user = self.user().map(|user| user.id) != user.map(|user| user.id);
         if has_other_user && self.work_dir().exists() {
             self.stop();

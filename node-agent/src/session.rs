@@ -57,8 +57,8 @@ const START_POSITIONS: usize = 64;
 const SEND_QUEUE_CAPACITY: usize = 16;
 
 /// An encrypted cluster closes a plain connection without an answer in gRPC.
-const CLOSED_WITHOUT_TLS_HINT: &str = "the member closed the connection; \
-                       if the cluster is encrypted now, this node needs a token: kctl node token create";
+const CLOSED_WITHOUT_TLS_HINT: &str = "the member closed the connection; if the cluster is \
+     encrypted now, this node needs a token: kctl node token create";
 
 /// The identity of this agent.
 #[derive(Clone, Debug)]
@@ -92,22 +92,17 @@ impl Identity {
     /// whose files the node has, and those of `spec`, which it goes on fetching until a new spec
     /// comes.
     pub fn ephemeral(&self, packages: &Packages, spec: Option<&NodeSpec>) -> Option<pb::Ephemeral> {
-        let staged = spec
+        let forget_after = self.forget_after?;
+        let stored = packages.stored();
+        let staged_names = spec
             .iter()
             .flat_map(|spec| &spec.plugins)
-            .filter(|(_, plugin)| !plugin.staged.is_empty());
+            .filter(|(_, plugin)| !plugin.staged.is_empty())
+            .map(|(name, _)| name);
+        let names = stored.keys().chain(staged_names);
         Some(pb::Ephemeral {
-            forget_after_ms: self
-                .forget_after?
-                .as_millis()
-                .try_into()
-                .unwrap_or(u64::MAX),
-            plugins: packages
-                .stored()
-                .keys()
-                .chain(staged.map(|(name, _)| name))
-                .map(ToString::to_string)
-                .collect(),
+            forget_after_ms: forget_after.as_millis().try_into().unwrap_or(u64::MAX),
+            plugins: names.map(ToString::to_string).collect(),
             supervised: self.is_supervised,
         })
     }
@@ -156,6 +151,7 @@ impl Session {
                 () = shutdown.cancelled() => None,
                 end = self.connect(&url, instance, unreachable_leader) => Some(end),
             };
+
             // The connection closes once nothing refers to it.
             self.current
                 .send_if_modified(|current| current.channel.take().is_some());
@@ -164,6 +160,7 @@ impl Session {
                 self.rejection.send_replace(Some(fault.clone()));
             }
 
+            // How the stream has ended decides which member comes next.
             failures = failures.saturating_add(1);
             match end {
                 SessionEnd::Redirected(leader) => search.record_redirect(&url, leader),
@@ -215,6 +212,7 @@ impl Session {
         }
     }
 
+    /// Builds the first message of a stream.
     fn hello(&self, instance: u64) -> AgentBody {
         let accepted = self.accepted.borrow().clone();
         let (epoch, generation) = accepted
@@ -245,6 +243,7 @@ impl Session {
         instance: u64,
         unreachable_leader: Option<&str>,
     ) -> SessionEnd {
+        // No session begins with an expired certificate.
         self.certificates.reread();
         match Box::pin(self.certificates.renew_expired(&self.dialer, url)).await {
             Ok(()) => {}
@@ -274,6 +273,7 @@ impl Session {
         let mut member =
             AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
+        // `-` matches no leader, so a follower always redirects.
         if let Ok(unreachable_leader) = unreachable_leader.unwrap_or("-").parse() {
             request
                 .metadata_mut()
@@ -282,6 +282,7 @@ impl Session {
         let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => match leader::fault(status) {
+                // Without a certificate, the cause may be that the cluster is encrypted now.
                 fault
                     if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() =>
                 {

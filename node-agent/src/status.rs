@@ -96,34 +96,36 @@ fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: boo
     conditions
 }
 
-/// Nginx settings that plugins need, and that neither kctl may set nor the node's owner has set.
-/// The preflight finds out whether Kong loads the plugins without them.
+/// Finds the nginx settings that plugins need but the node lacks, unless kctl may set them itself.
+/// This is only a warning: the preflight finds out whether Kong loads the plugins without them.
 fn find_missing_nginx_settings(
     spec: &NodeSpec,
     observed: &NodeObservation,
 ) -> impl Iterator<Item = Failure> {
-    // The environment that starts Kong may set them too.
+    // Count the prepared settings too, which may come from the environment that starts Kong.
     let kong = &observed.kong;
-    let nginx = kong
+    let present_settings = kong
         .conf_nginx
         .as_ref()
         .map(|conf| conf | &kong.prepared_nginx);
     spec.plugins.iter().filter_map(move |(plugin, spec)| {
-        let release = spec
-            .preflight
-            .as_ref()
-            .or(spec.enabled.as_ref())
-            .filter(|release| !release.set_nginx)?;
+        let release = spec.preflight.as_ref().or(spec.enabled.as_ref())?;
+        if release.set_nginx {
+            return None;
+        }
         let missing_settings: Vec<String> = release
             .nginx
-            .difference(nginx.as_ref()?)
+            .difference(present_settings.as_ref()?)
             .map(ToString::to_string)
             .collect();
+        if missing_settings.is_empty() {
+            return None;
+        }
         let message = format!(
             "{plugin} needs nginx settings that are missing: {}",
             missing_settings.join(", ")
         );
-        (!missing_settings.is_empty()).then(|| Failure::new(Code::NGINX_MISSING, message))
+        Some(Failure::new(Code::NGINX_MISSING, message))
     })
 }
 

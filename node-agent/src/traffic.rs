@@ -85,8 +85,8 @@ impl Monitor {
     }
 
     async fn keep_reading_gauges(&self, gateway: &dyn Traffic) {
-        // A change may follow the start at once, and Kong's logs have no latency to compare it
-        // with.
+        // Get a baseline quickly: a change may follow the agent's start at once, and Kong's logs do
+        // not tell the latency before it.
         for _ in 0..FIRST_READINGS {
             gateway.read_gauges(self.pace()).await;
             sleep(gauge_interval(Pace::Changed)).await;
@@ -187,9 +187,8 @@ impl Monitor {
         let sample = gateway.sample_traffic()?;
         let is_watched = self.pace() >= Pace::Compared;
         let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
-        if (!sample.errors.is_empty() || (is_watched && has_own_5xx))
-            && gateway.database_outage().is_none()
-        {
+        let suspects_outage = !sample.errors.is_empty() || (is_watched && has_own_5xx);
+        if suspects_outage && gateway.database_outage().is_none() {
             gateway.check_database().await;
         }
         Some(sample)
@@ -217,10 +216,8 @@ impl Monitor {
         while !answers.is_empty() {
             sleep(sample_interval(Pace::Changed)).await;
             self.record_sample(gateway).await;
-            if self.recorder.lock().uncounted_probes == 0
-                || has_failed
-                || Instant::now() >= deadline
-            {
+            let are_all_counted = self.recorder.lock().uncounted_probes == 0;
+            if are_all_counted || has_failed || Instant::now() >= deadline {
                 break;
             }
         }

@@ -8,16 +8,16 @@ use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::ReleaseRef;
 
-/// The part of a node's configuration that kctl manages. Names in the directive that are in neither
-/// set always stay.
+/// The part of a node's configuration that kctl manages. A name in Kong's `plugins` setting that is
+/// neither in `listed` nor in `unlisted` always stays.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct WantedPlugins {
     /// Must be listed in `plugins` and proven loaded from `link_dir`.
     pub listed: BTreeMap<PluginName, ReleaseRef>,
     /// Must not be listed.
     pub unlisted: BTreeSet<PluginName>,
-    /// Directory whose `?.lua` and `?/init.lua` stand before the user's own `lua_package_path`;
-    /// `None`: no entry of ours.
+    /// The directory with links to the files of `listed`. Its `?.lua` and `?/init.lua` come before
+    /// the user's own `lua_package_path`. With `None`, kctl adds nothing to that path.
     #[serde(rename = "generation")]
     pub link_dir: Option<PathBuf>,
 }

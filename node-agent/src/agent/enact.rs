@@ -6,9 +6,11 @@
 //!
 //! A change has three steps: verify and link the files, let the gateway change Kong, and record the
 //! outcome in the ledger.
+//!
+//! Throughout, `wanted` is the whole list after the change, and `plugins` are those that change,
+//! each with the *grant* that allows it. The *proof* is the check that Kong runs `wanted`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +19,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, NodeSpec, PluginSpec, StepWord};
 use kctl_shared::time::Timestamp;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::{Agent, IDLE_INTERVAL, is_transient, send_if_changed};
@@ -89,6 +91,8 @@ impl Agent {
         let record = self.ledger.record();
         let entities = self.entities.borrow().clone();
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
+
+        // The gateway calls `progress` at the start of each step.
         let is_rolling_back = AtomicBool::new(false);
         let proof_start = watch::Sender::new(None);
         let progress = |step: StepWord| {
@@ -109,31 +113,24 @@ impl Agent {
             send_if_changed(&self.status, status);
         };
 
-        // This future runs beside the change and never yields a result: it can only ask the
-        // gateway to stop waiting. The change itself must not be dropped halfway.
+        // This future runs beside the change, and can only ask the gateway to stop waiting. It
+        // never ends, because `select!` would then drop the change halfway.
         let mut newer_specs = Vec::new();
         let give_up_if_reverted = async {
-            loop {
-                let newer_spec = self.specs.recv().await?;
-                let is_reverted = reverts_change(&newer_spec, record, plugins, wanted);
-                newer_specs.push(newer_spec);
-                if is_reverted {
-                    break;
-                }
+            if wait_for_revert(&mut self.specs, &mut newer_specs, record, plugins, wanted).await {
+                wait_for_grace_period(&proof_start).await;
+                self.gateway.give_up_proof();
             }
-            let mut receiver = proof_start.subscribe();
-            let started_at = *receiver.wait_for(Option::is_some).await.ok()?;
-            tokio::time::sleep_until(started_at? + PROOF_GRACE_PERIOD).await;
-            self.gateway.give_up_proof();
-            None::<Infallible>
+            std::future::pending::<()>().await;
         };
         let intent = build_intent(plugins, spec);
         let outcome = tokio::select! {
             biased;
             outcome = self.gateway.enact(wanted, before, &intent, &progress) => outcome,
-            Some(never) = give_up_if_reverted => match never {},
+            () = give_up_if_reverted => unreachable!(),
         };
 
+        // These specs have left the queue, so the main loop would not see them.
         for spec in newer_specs {
             self.accept(spec);
         }
@@ -226,6 +223,7 @@ impl Agent {
         Ok(wanted)
     }
 
+    /// Records why the change of `plugins` did not succeed, and whether it will be retried.
     fn record_error(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
         match error {
             EnactError::Waiting(failure) => self.retry_all_later(plugins, &failure),
@@ -243,6 +241,7 @@ impl Agent {
         }
     }
 
+    /// Records a failure. If several plugins failed together, each is first retried alone.
     fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) {
         let mut is_final = false;
         self.ledger.update("ledger.failed", |record| {
@@ -282,23 +281,24 @@ impl Agent {
             tracing::warn!(failure = %why, "could not restore the previous configuration yet");
         }
         let why = observed.repairs_stopped.as_ref().unwrap_or(&why);
-        // The plugins of the unproven reload wait, and so do the operations that the rollback holds
-        // up.
-        for (plugin, wanted) in spec.into_iter().flat_map(|spec| &spec.plugins) {
-            if observed.kong.unproven.contains(plugin.as_str()) || !wanted.operation.is_empty() {
+        // Show the obstacle for each plugin that it holds up: those of the failed reload, and those
+        // with a running operation.
+        for (plugin, plugin_spec) in spec.into_iter().flat_map(|spec| &spec.plugins) {
+            let is_unproven = observed.kong.unproven.contains(plugin.as_str());
+            if is_unproven || !plugin_spec.operation.is_empty() {
                 self.ledger.update_in_memory(|record| {
                     record
                         .attempts
-                        .note_obstacle(plugin, wanted.grant, why.clone())
+                        .note_obstacle(plugin, plugin_spec.grant, why.clone())
                 });
             }
         }
         tokio::time::sleep(IDLE_INTERVAL).await;
     }
 
-    /// Installs files into shared trees. A tree holds one release of a plugin: before a new one
-    /// replaces the running one, the running configuration is linked to the agent's own copies, so
-    /// that a rollback still finds its files.
+    /// Installs files into shared LuaRocks trees. A tree holds one release of a plugin. So before a
+    /// new one replaces the running one, the running configuration is linked to the agent's own
+    /// copies, where a rollback still finds its files.
     async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces_loaded_files(wanted, &before) {
@@ -316,7 +316,10 @@ impl Agent {
 
     async fn restore_shared_trees(&self, before: &WantedPlugins) {
         if let Err(failure) = self.packages.deploy(before).await {
-            tracing::warn!(%failure, "could not put the previous release back into a shared tree yet");
+            tracing::warn!(
+                %failure,
+                "could not put the previous release back into a shared tree yet"
+            );
         }
     }
 
@@ -341,6 +344,39 @@ impl Agent {
             .flatten()
             .find(|link_dir| self.packages.links_exactly(link_dir, wanted))
             .cloned()
+    }
+}
+
+/// Moves specs from `queue` to `received` until one reverts the change of `plugins`. Returns false
+/// if the queue closes first.
+async fn wait_for_revert(
+    queue: &mut mpsc::Receiver<NodeSpec>,
+    received: &mut Vec<NodeSpec>,
+    record: &LedgerState,
+    plugins: &BTreeMap<PluginName, Grant>,
+    wanted: &WantedPlugins,
+) -> bool {
+    while let Some(spec) = queue.recv().await {
+        let is_reverted = reverts_change(&spec, record, plugins, wanted);
+        received.push(spec);
+        if is_reverted {
+            return true;
+        }
+    }
+    false
+}
+
+/// Waits until the proof has begun and has lasted for [`PROOF_GRACE_PERIOD`].
+async fn wait_for_grace_period(proof_start: &watch::Sender<Option<Instant>>) {
+    let mut receiver = proof_start.subscribe();
+    // This cannot fail while the sender is borrowed.
+    let started_at = receiver
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|at| *at);
+    if let Some(started_at) = started_at {
+        tokio::time::sleep_until(started_at + PROOF_GRACE_PERIOD).await;
     }
 }
 

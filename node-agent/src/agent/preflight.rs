@@ -31,8 +31,8 @@ impl Agent {
             .run_scratch_kong(plugins, &mut wanted, how, spec, observed)
             .await
         {
-            // A rescue returns to a release that has run before, and the reload has its own checks
-            // and its proof. So a preflight without a verdict must not hold it up.
+            // A rescue rolls a harmful change back to a release that has run before, and the reload
+            // has its own checks and its proof. So a preflight without a verdict must not delay it.
             Err(failure)
                 if purpose(plugins, spec) == Purpose::Rescue
                     && preflight::is_inconclusive(&failure.code) =>
@@ -82,6 +82,7 @@ impl Agent {
         let checks = spec
             .map(|spec| select_config_checks(plugins, wanted, spec))
             .unwrap_or_default();
+        // Preflights are not merged while Kong is down, so `plugins` has only one entry then.
         match plugins.keys().next() {
             Some(plugin) if observed.kong.facts.state == KongState::Down => {
                 self.gateway.preflight_start(wanted, how, plugin).await
@@ -105,21 +106,23 @@ impl Agent {
             self.packages
                 .link_without(number, &wanted, plugin, placement)?,
         );
+
         let outcome = self
             .gateway
             .preflight(&wanted, Preflight::Parse, &ConfigChecks::new())
             .await;
         delete_link_dir(&wanted);
-        outcome.map(drop).map_err(|failure| {
-            if preflight::is_inconclusive(&failure.code) {
-                return failure;
+        match outcome {
+            Ok(_) => Ok(()),
+            Err(failure) if preflight::is_inconclusive(&failure.code) => Err(failure),
+            Err(failure) => {
+                let message = format!(
+                    "this node's Kong cannot load without the files of {plugin}: {}",
+                    failure.message
+                );
+                Err(Failure::new(Code::STILL_REQUIRED, message))
             }
-            let message = format!(
-                "this node's Kong cannot load without the files of {plugin}: {}",
-                failure.message
-            );
-            Failure::new(Code::STILL_REQUIRED, message)
-        })
+        }
     }
 }
 

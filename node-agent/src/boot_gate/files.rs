@@ -1,4 +1,5 @@
-//! Makes sure that the node has the files of the releases that Kong will start with.
+//! The step of the boot gate that fetches files. Before Kong starts, it verifies each release that
+//! Kong will load, and downloads those that are missing or changed.
 
 use std::time::Duration;
 
@@ -96,6 +97,7 @@ impl Files<'_> {
             }
         }
 
+        // No source has sent the release.
         let is_stored = self
             .packages
             .stored()

@@ -1,4 +1,5 @@
-//! Decides whether a failure of the boot gate keeps Kong down.
+//! Decides whether Kong may start after a failure of the boot gate, the command that prepares the
+//! node's plugins before Kong's start.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -29,8 +30,8 @@ impl Obstacle {
         }
     }
 
-    /// Classifies a failure to provide or load files. If the disk merely takes no new release, it
-    /// still has those that kong.conf names, so Kong may try.
+    /// Classifies a failure to provide or load files. If only writing a new release has failed, the
+    /// node still has the releases that kong.conf names, so Kong may try.
     pub(super) fn from_file_fault(fault: Fault) -> Self {
         match fault.code {
             Code::DISK_FULL

@@ -43,7 +43,8 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
         let release = match (&wanted.enabled, failure) {
             (Some(_), Some(failure)) => {
                 plan.notes.push(format!(
-                    "{plugin} failed on this node before ({failure}), so its last proven state is kept"
+                    "{plugin} failed on this node before ({failure}), so its last proven \
+                     state is kept"
                 ));
                 record.proven.listed.get(plugin)
             }
@@ -56,6 +57,8 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
             (enabled, _) => enabled.as_ref(),
         };
 
+        // Only kctl's own plugins are dropped. One that is given back to the user, after the
+        // rollback of a takeover, stays in `plugins`.
         if let Some(release) = release {
             plan.wanted.listed.insert(plugin.clone(), release.clone());
         } else if is_managed && !record.takeovers.gives_back(plugin, wanted) {
@@ -94,6 +97,7 @@ pub fn record_arranged(
 /// the spec does not name, and takes the group's release of a plugin that the user has listed too.
 pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     let mut plan = plan(spec, record, &[]);
+    // A decommissioned (`released`) node keeps all its plugins.
     plan.wanted
         .listed
         .retain(|plugin, _| spec.released || spec.plugins.contains_key(plugin));

@@ -1,8 +1,8 @@
 //! Gets the node's spec from the control plane before Kong starts, and stores it in the ledger.
 //!
 //! A permanent node registers: it opens a session like the agent, and closes it after the first
-//! spec. An ephemeral node first asks without registering ([`unregistered`]), which also works
-//! while the cluster has no leader.
+//! spec. An ephemeral node, such as a container, first asks without registering ([`unregistered`]),
+//! which also works while the cluster has no leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +87,8 @@ pub(super) async fn look_up_spec(
     if !config.ephemeral {
         return register(config, wait, ledger, status).await;
     }
+
+    // First ask without registering.
     let identity = Identity::new(config, ledger.record());
     let mut sources = match unregistered::list_sources(config, &identity) {
         Ok(sources) => sources,
@@ -119,6 +121,7 @@ pub(super) async fn look_up_spec(
         Err(fault) => Some(NoSpecReason::Rejected(fault)),
     };
 
+    // Then try to register. If that works, its spec and its sources come first.
     let mut all_sources = Vec::new();
     if registers {
         let registration = register(config, wait.min(REGISTER_TIMEOUT), ledger, status).await;
@@ -129,6 +132,7 @@ pub(super) async fn look_up_spec(
             all_sources = registration.sources;
         }
     }
+
     // Registering may have used up the token. So list the members again, with the new certificate.
     sources.extend(unregistered::list_sources(config, &identity).unwrap_or_default());
     all_sources.extend(
@@ -163,7 +167,7 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
             kong: kong.clone(),
             ..NodeStatus::default()
         };
-        match receive_spec(
+        let outcome = receive_spec(
             config,
             certificates.clone(),
             REGISTER_TIMEOUT,
@@ -171,10 +175,11 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
             status,
             &mut Vec::new(),
         )
-        .await
-        {
+        .await;
+        match outcome {
             Ok(()) => return Ok(()),
-            // Under the same start number, the next session would look like that of a clone.
+            // Count a new start before the retry. A second session under the same start number
+            // would look to the leader like that of a cloned machine.
             Err(NoSpecReason::Silence(_) | NoSpecReason::Unavailable(_)) => {
                 ledger = ledger.start(&config.node)
             }
@@ -213,7 +218,7 @@ async fn register(
         }
         Err(fault) => Err(NoSpecReason::CannotAsk(fault)),
     };
-    // A missing certificate is the cause of whatever happened without it.
+    // If joining has failed, report that: it is the cause of the later failure.
     SpecLookup {
         no_spec_reason: outcome.err().map(|reason| join_failure.unwrap_or(reason)),
         sources,

@@ -63,6 +63,7 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
             let material = Material {
                 pins,
                 members,
+                // Use TLS even for addresses with `http://`.
                 always: true,
                 ..Material::default()
             };

@@ -1,7 +1,7 @@
 //! Finds the plugin that kept a container's Kong from starting, in Kong's standard error.
 //!
-//! No agent runs yet at that time. So `run` itself names the plugin in the container's log, and
-//! reports it to the cluster.
+//! No agent runs yet at that time. So `kctl node-agent run`, the container's first process, names
+//! the plugin in the container's log, and reports it to the cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -31,13 +31,13 @@ const BROKEN_PLUGIN_PHRASES: [&str; 2] = [
     "error loading plugin schemas",
     "error loading module 'kong.plugins.",
 ];
-const HINT: &str = "start a member, and then this container again; \
-                    or add the plugin to the image and to KONG_PLUGINS, or take it out of Kong's configuration";
+const HINT: &str = "start a member, and then this container again; or add the plugin to the \
+     image and to KONG_PLUGINS, or take it out of Kong's configuration";
 /// Time limit for `kong version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the command wrote to its standard error, except about requests: clients choose parts of
-/// that.
+/// What the command wrote to its standard error. Lines about requests are left out, because clients
+/// control parts of their text.
 #[derive(Debug)]
 pub struct Stderr(String);
 
@@ -105,23 +105,23 @@ fn first_quoted(text: &str) -> Option<&str> {
 
 /// Reports the failure if a plugin caused it. If the container may lack plugins, also logs that as
 /// its last line.
-pub async fn explain(config: &Config, prepared: &BootOutcome, stderr: &Stderr) {
-    if let Some(culprit) = stderr.find_culprit(&prepared.plugins) {
-        report_culprit(config, prepared, stderr, culprit).await;
+pub async fn explain(config: &Config, boot_outcome: &BootOutcome, stderr: &Stderr) {
+    if let Some(culprit) = stderr.find_culprit(&boot_outcome.plugins) {
+        report_culprit(config, boot_outcome, stderr, culprit).await;
     }
-    if prepared.is_incomplete {
+    if boot_outcome.is_incomplete {
         log_missing(stderr);
     }
 }
 
 async fn report_culprit(
     config: &Config,
-    prepared: &BootOutcome,
+    boot_outcome: &BootOutcome,
     stderr: &Stderr,
     culprit: Culprit,
 ) {
     let Culprit { plugin, message } = culprit;
-    let release = prepared
+    let release = boot_outcome
         .plugins
         .listed
         .iter()
@@ -153,7 +153,10 @@ async fn report_culprit(
             report.plugin
         ),
         Err(fault) => {
-            tracing::warn!(%fault, "cannot report that Kong does not start because of {}", report.plugin)
+            tracing::warn!(
+                %fault,
+                "cannot report that Kong does not start because of {}", report.plugin
+            )
         }
     }
 }
@@ -162,12 +165,14 @@ fn log_missing(stderr: &Stderr) {
     let names = Vec::from_iter(stderr.missing_plugins()).join(", ");
     if names.is_empty() {
         tracing::warn!(
-            "the command failed, and it may have lacked some of the group's plugins; its own error is above"
+            "the command failed, and it may have lacked some of the group's plugins; its own \
+             error is above"
         );
     } else {
         tracing::error!(
             hint = HINT,
-            "{}: Kong cannot start, because its configuration uses {names}, which this container did not get from a member",
+            "{}: Kong cannot start, because its configuration uses {names}, which this \
+             container did not get from a member",
             Code::IN_USE_NOT_ENABLED
         );
     }

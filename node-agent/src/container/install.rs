@@ -1,5 +1,8 @@
-//! `copy-to`: puts this executable and a hook for bash into a volume, so that Kong's image needs no
-//! change.
+//! `kctl node-agent copy-to`: puts this executable and a *hook* into a volume, so that Kong's image
+//! needs no change.
+//!
+//! The hook is a bash script. If `BASH_ENV` names it, bash runs it before Kong's entrypoint, and it
+//! starts that entrypoint again under `kctl node-agent run`.
 
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
@@ -31,9 +34,13 @@ pub fn command(daemon: Daemon) -> Command {
         .value_parser(value_parser!(PathBuf));
     Command::new(daemon.name)
         .bin_name("kctl node-agent copy-to")
-        .about("Copies this executable, and a hook that starts `run`, into a volume of Kong's container")
+        .about(
+            "Copies this executable, and a hook that starts `run`, into a volume of Kong's \
+             container",
+        )
         .after_help(
-            "With BASH_ENV=DIR/hook, Kong's official entrypoint runs under `DIR/kctl node-agent run`.",
+            "With BASH_ENV=DIR/hook, Kong's official entrypoint runs under `DIR/kctl \
+             node-agent run`.",
         )
         .arg(dir.help("The volume; it gets the files `kctl` and `hook`"))
 }

@@ -49,12 +49,14 @@ pub async fn run(
             },
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
+        // Reap every child that has ended, including adopted orphans.
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             if pid == job {
                 break 'running supervisor::exit_code(status);
             }
         }
 
+        // New errors about plugins, long after the first ones, show that the job retries.
         let previous_count = error_count;
         error_count = Stderr::read(stderr_copy).count_plugin_errors();
         if error_count <= previous_count {
@@ -62,7 +64,8 @@ pub async fn run(
         }
         if first_error_at.get_or_insert_with(Instant::now).elapsed() > ATTEMPT_DURATION {
             tracing::warn!(
-                "ending the command, because it retries a Kong that lacks a plugin or cannot load one"
+                "ending the command, because it retries a Kong that lacks a plugin or cannot \
+                 load one"
             );
             supervisor::descendants().for_each(|pid| process::signal(pid, Signal::TERM));
         }

@@ -125,6 +125,8 @@ impl KongSettings {
     /// Those of reading the file.
     pub fn start_variables(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
         let edited = KongConf::parse(&read(copy)?).map_err(to_fault)?;
+
+        // Collect the keys that kctl has set: for every plugin, for nginx, and for plugin servers.
         let mut keys = Vec::from(EDITED.map(str::to_owned));
         keys.extend(edited.own_nginx_keys());
         let has_servers = !edited.own_servers().is_empty();
@@ -148,6 +150,7 @@ impl KongSettings {
 
 /// Whether a plugin may need kctl to change the setting with this key.
 fn may_be_changed_for_plugin(key: &str) -> bool {
+    // The value is arbitrary: only the key is tested.
     NginxSetting::new(key, "on").is_ok() || key.starts_with("pluginserver_")
 }
 

@@ -27,7 +27,7 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 /// The same with `--best-effort`. The gateway may be down meanwhile, and a pod waits once for each
 /// of its containers.
 const BEST_EFFORT_WAIT: Duration = Duration::from_secs(5);
-/// The same with a fallback, with which little is lost.
+/// The same with a fallback directory. Kong then has plugins without a member, so little is lost.
 const FALLBACK_WAIT: Duration = Duration::from_secs(3);
 
 /// Options of the command line.
@@ -56,6 +56,8 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Merges the options, the variables and the file.
+    ///
     /// # Errors
     /// `CONFIG_INVALID`, `TOKEN_MISTYPED`, `ADDRESS_INVALID`, `INSECURE_ADDRESS`.
     pub fn read(options: &Options, variables: &Variables) -> Result<Self, Fault> {
@@ -194,7 +196,8 @@ fn apply_variables(keys: &mut Table, variables: &Variables) -> Result<(), Fault>
             .map(str::trim)
             .filter(|url| !url.is_empty())
             .collect();
-        let hint = "set KCTL_SERVER=https://HOST:PORT; for http:// in a trusted network, KCTL_INSECURE=true";
+        let hint = "set KCTL_SERVER=https://HOST:PORT; for http:// in a trusted network, \
+             KCTL_INSECURE=true";
         for url in &urls {
             endpoint::check_dial(url, is_insecure).map_err(|fault| fault.hint(hint))?;
         }

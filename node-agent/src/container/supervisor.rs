@@ -1,5 +1,5 @@
-//! Runs Kong and its agent until Kong ends: forwards signals, reaps orphans, and takes the node out
-//! of its group.
+//! The main loop of a container's first process. It runs Kong and its agent until Kong ends:
+//! forwards signals, reaps orphans, and takes the node out of its group.
 //!
 //! The node leaves as soon as Kong begins to stop. Workers may drain for long with closed
 //! listeners, and the agent would report that as a failure.
@@ -77,9 +77,11 @@ impl Supervisor {
         prefix: PathBuf,
         directory: &Directory,
     ) -> Result<Self, Fault> {
-        // A restarted container reuses pids, and `kong start` would take another process for a
-        // running Kong.
-        if let (None, Some((file, _))) = (ProcessTree::of(&prefix), process::pid_file(&prefix)) {
+        // Delete a stale pid file. A restarted container reuses pids, and `kong start` would take
+        // another process for a running Kong.
+        let is_running = ProcessTree::of(&prefix).is_some();
+        let pid_file = process::pid_file(&prefix);
+        if !is_running && let Some((file, _)) = pid_file {
             let _read_only = guarded::remove_file(&file);
         }
 
@@ -195,7 +197,8 @@ impl Supervisor {
             Phase::Starting { warn_at: Some(at) } if at <= Instant::now() => {
                 let prefix = self.prefix.display();
                 tracing::warn!(
-                    "no Kong runs in {prefix} yet, so no agent runs; if Kong uses another prefix, set KONG_PREFIX"
+                    "no Kong runs in {prefix} yet, so no agent runs; if Kong uses another \
+                     prefix, set KONG_PREFIX"
                 );
                 self.phase = Phase::Starting { warn_at: None };
             }
@@ -206,8 +209,8 @@ impl Supervisor {
         }
     }
 
-    /// Kong's processes, from its first worker on. Outside a container, the prefix may belong to a
-    /// Kong that others started.
+    /// Kong's processes, once it has a worker. Ignores a master that this process did not start,
+    /// because outside a container another Kong may use the prefix.
     fn find_kong(&self) -> Option<ProcessTree> {
         let tree = ProcessTree::of(&self.prefix)?;
         if matches!(self.phase, Phase::Started(_)) {

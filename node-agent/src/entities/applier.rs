@@ -28,7 +28,7 @@ use crate::gateway::entities::ingress;
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause, while a removal only waits for its last scans.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(50);
-/// The detach barrier passes after this many empty scans in a row.
+/// The leader takes the entities as gone after this many empty scans in a row (the detach barrier).
 const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 /// Works on the entity task of the accepted spec, until `shutdown`.
@@ -57,7 +57,7 @@ pub async fn run(
             None => {
                 worker.saved = None;
                 worker.fetched = None;
-                report.send_if_modified(|r| r.take().is_some());
+                report.send_if_modified(|report| report.take().is_some());
             }
             Some(task) => {
                 // The counts of scans go on only while the task is the same.
@@ -65,7 +65,7 @@ pub async fn run(
                 let last_report = report
                     .borrow()
                     .clone()
-                    .filter(|r| r.is_for_same_task(&empty_report));
+                    .filter(|report| report.is_for_same_task(&empty_report));
                 let mut next_report = last_report.unwrap_or(empty_report);
                 let round_start = Instant::now();
                 next_report.waiting = worker.run_round(task, &mut next_report).await.err();
@@ -108,16 +108,20 @@ impl EntityWorker {
     ) -> Result<(), Failure> {
         ensure_lease_lasts(&self.lease)?;
         let found = self.gateway.scan(&task.plugin).await?;
+
+        // An undo re-creates entities.
         if !task.attach.is_empty() {
             let refused = self.attach(task, &found).await?;
             report.late = self.gateway.find_late_data_planes().await?;
             record_attach_scan(report, task, found, refused);
             return Ok(());
         }
+
+        // A removal deletes them. `late` names the data planes that lag behind.
         report.late = self.gateway.check_can_detach(&task.plugin, &found).await?;
 
-        // The ingress controller would re-create its entities. The scan still counts, so that a
-        // later step starts over.
+        // Delete nothing that the ingress controller would re-create. Still report the scan, so
+        // that a removal that has got further learns of these entities and starts over.
         if !task.scan_only
             && let Some(advice) = ingress::Objects::of(&found).advice()
         {
@@ -129,11 +133,12 @@ impl EntityWorker {
             return Err(Failure::new(Code::DECLARED_IN_FILE, message));
         }
 
-        let unknown: Vec<_> = unrecorded_entities(task, &found).cloned().collect();
-        let saved = if unknown.is_empty() {
+        // Save the entities that the task does not name yet. A later round may delete them.
+        let unrecorded: Vec<_> = unrecorded_entities(task, &found).cloned().collect();
+        let saved = if unrecorded.is_empty() {
             None
         } else {
-            Some(self.save(task, unknown).await?)
+            Some(self.save(task, unrecorded).await?)
         };
         for entity in found.iter().filter(|entity| may_delete(task, entity)) {
             ensure_lease_lasts(&self.lease)?;
@@ -145,16 +150,20 @@ impl EntityWorker {
     }
 
     /// Sends the entities to the control plane. Returns the digest under which it stores them.
-    async fn save(&mut self, task: &EntityTask, unknown: Vec<Entity>) -> Result<Digest, Failure> {
+    async fn save(
+        &mut self,
+        task: &EntityTask,
+        unrecorded: Vec<Entity>,
+    ) -> Result<Digest, Failure> {
         if let Some((_, digest)) = self
             .saved
             .as_ref()
-            .filter(|(entities, _)| *entities == unknown)
+            .filter(|(entities, _)| *entities == unrecorded)
         {
             return Ok(*digest);
         }
-        let digest = self.store.save(task, &unknown).await?;
-        self.saved = Some((unknown, digest));
+        let digest = self.store.save(task, &unrecorded).await?;
+        self.saved = Some((unrecorded, digest));
         Ok(digest)
     }
 
@@ -166,12 +175,11 @@ impl EntityWorker {
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let mut refused = BTreeMap::new();
         let missing = missing_ids(task, found);
-        if !missing.is_empty()
-            && self
-                .fetched
-                .as_ref()
-                .is_none_or(|(fetched_task, _)| fetched_task != task)
-        {
+        let is_fetched = self
+            .fetched
+            .as_ref()
+            .is_some_and(|(fetched_task, _)| fetched_task == task);
+        if !missing.is_empty() && !is_fetched {
             let fetched = self.store.fetch(task).await?;
             let by_id = fetched
                 .into_iter()
@@ -189,7 +197,7 @@ impl EntityWorker {
 
         for id in missing {
             ensure_lease_lasts(&self.lease)?;
-            let Some(entity) = bodies.and_then(|b| b.get(&id)) else {
+            let Some(entity) = bodies.and_then(|bodies| bodies.get(&id)) else {
                 let why = Failure::new(
                     Code::ENTITY_NOT_SAVED,
                     "the control plane has no copy of this plugin configuration",
@@ -222,6 +230,7 @@ fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
 
 /// Whether the task permits deleting this entity. Only ids that the log recorded may be deleted.
 pub fn may_delete(task: &EntityTask, entity: &Entity) -> bool {
+    // A mutant is a bug that tests switch on, to show that they would catch it.
     task.delete.contains(&entity.id) || Mutant::DeleteByName.is_planted()
 }
 

@@ -50,9 +50,11 @@ pub struct FinishedTask {
     pub refused: BTreeMap<String, Failure>,
 }
 
-/// What is left to do of `task`. Once it is finished, the agent acts as it will after the leader
-/// has concluded the revision: it no longer writes the revision, and keeps reporting what Kong
-/// rejected. The leader may conclude from any later report.
+/// Returns what is left to do of `task`.
+///
+/// Once Kong has the revision, the agent stops writing it, without waiting for the leader to mark
+/// it as applied. It keeps reporting what Kong rejected, because the leader may decide on any later
+/// report.
 pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
     match finished.filter(|finished| task.write && finished.task == *task) {
         Some(FinishedTask { refused, .. }) => ConfigTask {
@@ -67,6 +69,7 @@ pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> Con
 /// Whether the agent may overwrite Kong's entity `id`. `changed` has the ids that the revision
 /// changes.
 pub fn may_write(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
+    // A mutant is a bug that tests switch on, to show that they would catch it.
     task.heal || (task.write && (changed.contains(id) || Mutant::DriftOverwritten.is_planted()))
 }
 

@@ -25,7 +25,8 @@ pub(super) fn ensure_lease_lasts(lease: &Lease) -> Result<(), Failure> {
         Some(until) if Instant::now() + MARGIN < until => Ok(()),
         _ => Err(Failure::new(
             Code::LEASE_LOST,
-            "no contact with the control plane for too long, so the work on plugin configurations is paused",
+            "no contact with the control plane for too long, so the work on plugin \
+             configurations is paused",
         )),
     }
 }

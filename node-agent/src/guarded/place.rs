@@ -115,6 +115,7 @@ impl Place {
             exposures: Vec::new(),
         };
         let mut links_followed = 0;
+        // An absolute path begins with the name `/`, so it needs no special case.
         while let Some(name) = remaining_names.pop() {
             let entry = match place.open_entry(&name) {
                 // Only the last name may be missing.
@@ -136,10 +137,10 @@ impl Place {
                     });
                 }
                 let target = readlinkat(&entry, "", Vec::new())?;
-                remaining_names.extend(reversed_names(Path::new(OsStr::from_bytes(
-                    target.as_bytes(),
-                ))));
+                let target = Path::new(OsStr::from_bytes(target.as_bytes()));
+                remaining_names.extend(reversed_names(target));
             } else if remaining_names.is_empty() && name != "/" && name != ".." {
+                // The last name is not entered: a place is a directory and a name in it.
                 return Ok(Self { name, ..place });
             } else {
                 place.enter(&name, entry, &metadata);
@@ -149,7 +150,7 @@ impl Place {
     }
 
     fn open_entry(&self, name: &OsStr) -> Result<File, Errno> {
-        // Only the request for a directory starts an automount.
+        // Try `O_DIRECTORY` first, because only that triggers an automount.
         match openat(
             &self.directory,
             name,
@@ -173,6 +174,7 @@ impl Place {
         }
         self.directory = Arc::new(directory);
 
+        // Members of root's own group do not count as other users.
         let write_bits = if metadata.gid() == 0 {
             libc::S_IWOTH
         } else {
@@ -281,7 +283,8 @@ impl Place {
             if !owns_file && !Rights::of_owner(*owner).may_change(&self.directory.metadata()?) {
                 let link = path.to_string_lossy();
                 return Err(denied(format!(
-                    "the link {link} belongs to user {}, who may not change {}; if the link is right: chown -h root {}",
+                    "the link {link} belongs to user {}, who may not change {}; if the link \
+                     is right: chown -h root {}",
                     user,
                     self.real_path().display(),
                     shlex::try_quote(&link).unwrap_or_default()

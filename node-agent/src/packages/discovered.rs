@@ -57,6 +57,7 @@ impl Packages {
             .collect()
     }
 
+    /// Describes a discovered plugin for the node's status.
     fn describe_plugin(
         &self,
         plugin: PluginName,
@@ -104,7 +105,10 @@ impl Packages {
     /// # Errors
     /// As [`Self::pack`] and [`build_go_artifact`].
     pub fn build_artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
-        if let (Some(method), Some(digest)) = (found.placed.clone(), found.digest) {
+        // `placed` is set if kctl has installed the plugin. Only then can it be one in Go.
+        if let Some(method) = found.placed.clone()
+            && let Some(digest) = found.digest
+        {
             let placement = Placement { digest, method };
             if self.is_in_go(&found.plugin, &placement) {
                 let dir = self.staged_dir(&found.plugin, &placement);
@@ -128,7 +132,9 @@ impl Packages {
     /// `PATH_DIFFERS` if its files changed since, and those of [`Package::new`].
     pub fn pack(&self, found: &FoundPlugin) -> Result<Package, Failure> {
         // Only kctl knows which modules outside the plugin's directory belong to a release.
-        if let (Some(method), Some(digest)) = (&found.placed, found.digest) {
+        if let Some(method) = &found.placed
+            && let Some(digest) = found.digest
+        {
             return self.repack(
                 &found.plugin,
                 &ReleaseRef::new(&found.version, digest).with_method(method.clone()),
@@ -175,7 +181,7 @@ fn is_known_to_cluster(plugin: &PluginName, record: &LedgerState) -> bool {
     let Some(plugin_spec) = spec.plugins.get(plugin) else {
         return false;
     };
-    // The boot gate lists plugins before any proof.
+    // The boot gate adds plugins before Kong starts, so they are not proven yet.
     is_proven || (record.managed.contains(plugin) && plugin_spec.enabled.is_some())
 }
 

@@ -34,8 +34,8 @@ fn path_to_lua_dir(path: &str) -> PathBuf {
     std::iter::repeat_n("..", depth).collect()
 }
 
-/// Checks that `path` stays inside a link directory with these links. The path may come from the
-/// note of a relocated release, which another user could write.
+/// Checks that `path` stays inside a link directory with these links. The path may come from a
+/// release's metadata that was copied from a directory which another user could write.
 fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()> {
     let is_plain = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
     let passes_link = path
@@ -58,6 +58,14 @@ fn count_links(dir: &Path) -> usize {
             _ => 0,
         })
         .sum()
+}
+
+/// Lua code for the file `path` that fails as if its module did not exist.
+fn missing_module_stub(path: &str) -> String {
+    let module = path.trim_end_matches(".lua").replace('/', ".");
+    let module = module.strip_suffix(".init").unwrap_or(&module);
+    // Lua's own message for a missing module, without a position before it.
+    format!("error(\"module '{module}' not found:\\n\\tit is about to be removed\", 0)\n")
 }
 
 /// Which files the links point to.
@@ -120,17 +128,12 @@ impl Packages {
             hash_tree(&dir, hidden).map_err(|e| io_failure("cannot read", &dir, &e))?;
         let plugin_files = files
             .into_iter()
-            .map(|f| format!("kong/plugins/{hidden}/{}", f.path));
+            .map(|file| format!("kong/plugins/{hidden}/{}", file.path));
         let stubs = plugin_files
             .chain(self.extras(hidden, placement))
             .filter(|path| path.ends_with(".lua"))
             .map(|path| {
-                let module = path.trim_end_matches(".lua").replace('/', ".");
-                let module = module.strip_suffix(".init").unwrap_or(&module);
-                // Lua's own message for a missing module, without a position before it.
-                let stub = format!(
-                    "error(\"module '{module}' not found:\\n\\tit is about to be removed\", 0)\n"
-                );
+                let stub = missing_module_stub(&path);
                 (path, stub)
             });
         self.build_link_dir(number, wanted, LinkTargets::Placed, &stubs.collect())
@@ -206,11 +209,11 @@ impl Packages {
         links: LinkTargets,
     ) -> Result<BTreeMap<String, PathBuf>, Failure> {
         let mut targets_by_path = BTreeMap::new();
-        for (plugin, release) in wanted
-            .listed
-            .iter()
-            .filter(|(_, r)| !r.method.is_in_place())
-        {
+        for (plugin, release) in &wanted.listed {
+            // Kong finds such a release on the user's own Lua path.
+            if release.method.is_in_place() {
+                continue;
+            }
             let placement = release.placement();
             let dir = match links {
                 LinkTargets::Placed => self.placed_dir(plugin, &placement),

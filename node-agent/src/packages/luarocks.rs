@@ -33,7 +33,7 @@ const UMASK_WRAPPER: &str = "umask 022 && exec \"$0\" \"$@\"";
 pub(super) struct Luarocks {
     /// The configured executable; `None` searches for it.
     pub bin: Option<PathBuf>,
-    /// Tells where Kong is, and which Lua directory the agent had before.
+    /// The agent's configuration, for Kong's location and the agent's former Lua directory.
     pub agent: Option<Arc<Config>>,
 }
 
@@ -103,11 +103,13 @@ fn read_manifest(tree: &Path) -> String {
 /// Whether the tree has only this version of the rock, and its manifest agrees.
 pub(super) fn is_cleanly_installed(tree: &Path, rock: &Rock) -> bool {
     let manifest = read_manifest(tree);
-    installed_rocks(tree)
+    let is_only_version = installed_rocks(tree)
         .iter()
-        .all(|r| r.name != rock.name || r == rock)
+        .all(|other| other.name != rock.name || other == rock);
+    let is_in_manifest = manifest.contains(&format!("\"{}/{}\"", rock.name, rock.version));
+    is_only_version
         && rock.dir(tree).join("rock_manifest").exists()
-        && manifest.contains(&format!("\"{}/{}\"", rock.name, rock.version))
+        && is_in_manifest
         && !has_stale_manifest(tree, &rock.name)
 }
 
@@ -144,8 +146,9 @@ impl Luarocks {
     pub fn find(&self) -> Result<PathBuf, Failure> {
         let missing = |detail: String| {
             let message = format!(
-                "{detail}; install LuaRocks on the node, set its path in the agent's configuration ([kong] luarocks), or use \
-                 --method store, which needs no LuaRocks"
+                "{detail}; install LuaRocks on the node, set its path in the agent's \
+                 configuration ([kong] luarocks), or use --method store, which needs no \
+                 LuaRocks"
             );
             Failure::new(Code::LUAROCKS_NOT_FOUND, message)
         };
@@ -184,6 +187,7 @@ impl Luarocks {
             format!("{stem}.all.rock")
         };
 
+        // Write the input for LuaRocks, as the user that runs it.
         crate::blocking::run_blocking({
             let input_file = source.join(&file);
             let package = package.clone();
@@ -209,14 +213,22 @@ impl Luarocks {
             &[command, "--deps-mode=none", &file],
         )
         .await?;
+        self.ensure_installed(work_dir, tree, package).await
+    }
 
-        // Do not rely on the exit status: check that the tree lists the rock.
+    /// Checks that the tree lists the package's rock, because the exit status is not reliable.
+    async fn ensure_installed(
+        &self,
+        work_dir: &WorkDir,
+        tree: &Path,
+        package: &Package,
+    ) -> Result<(), Failure> {
         let rock = Rock::of(&package.plugin, &package.version);
         let rock_list = self
             .run(work_dir, work_dir.path(), tree, &["list", "--porcelain"])
             .await?;
-        let line = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
-        if rock_list.lines().any(|l| l.starts_with(&line)) {
+        let expected = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
+        if rock_list.lines().any(|line| line.starts_with(&expected)) {
             return Ok(());
         }
         let message = format!(
@@ -320,13 +332,7 @@ impl Luarocks {
             .view_of(tree)
             .map_err(|e| io_failure("cannot work in", work_dir.path(), &e))?;
         let mut command = work_dir.rights.command(Path::new("/bin/sh"), dir);
-        // A distribution's LuaRocks looks for its modules in the tree of Kong's package too. Root
-        // must not run code from there, because that tree belongs to another user.
-        let is_foreign = |path: &Path| guarded::find_other_owner(path).is_some();
-        if !work_dir.rights.drops_root()
-            && !is_foreign(bin)
-            && is_foreign(Path::new("/usr/local/share/lua"))
-        {
+        if may_load_foreign_code_as_root(bin, work_dir) {
             command
                 .env(
                     "LUA_PATH",
@@ -371,6 +377,16 @@ impl Luarocks {
             format!("`luarocks {subcommand}` failed: {text}"),
         ))
     }
+}
+
+/// Whether LuaRocks needs a restricted Lua path. A distribution's LuaRocks looks for its modules in
+/// the tree of Kong's package too. Root must not run code from there if another user owns that
+/// tree.
+fn may_load_foreign_code_as_root(bin: &Path, work_dir: &WorkDir) -> bool {
+    let is_foreign = |path: &Path| guarded::find_other_owner(path).is_some();
+    !work_dir.rights.drops_root()
+        && !is_foreign(bin)
+        && is_foreign(Path::new("/usr/local/share/lua"))
 }
 
 /// The beginning of the command's standard error or, if that is empty, of its standard output.

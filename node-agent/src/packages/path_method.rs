@@ -74,7 +74,8 @@ fn find_on_lua_path(plugin: &PluginName, lua_path: Option<&str>) -> Result<PathB
     }
 
     Err(not_found(format!(
-        "Lua finds no {module}.lua on this node; add it to lua_package_path, or specify its directory"
+        "Lua finds no {module}.lua on this node; add it to lua_package_path, or specify its \
+         directory"
     )))
 }
 

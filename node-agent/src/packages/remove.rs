@@ -18,8 +18,8 @@ use super::{Packages, luarocks};
 use crate::durable;
 
 impl Packages {
-    /// Whether removing the placement deletes modules that other code can load without kctl's
-    /// directives.
+    /// Whether removing the placement deletes modules from a shared LuaRocks tree. Other code can
+    /// load them from there, without kctl's entry in the Lua path.
     pub fn is_reachable(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let tree = placement.method.shared_tree();
         tree.is_some_and(|tree| self.tree(plugin, tree).is_ours(&placement.digest))
@@ -51,7 +51,10 @@ impl Packages {
             Method::Store => self.delete_slot(&slot),
             Method::Path { .. } => {
                 let found = self.staged_dir(plugin, placement);
-                tracing::info!(%plugin, dir = %found.display(), "left the files in place, because kctl did not install them");
+                tracing::info!(
+                    %plugin, dir = %found.display(),
+                    "left the files in place, because kctl did not install them"
+                );
                 self.delete_slot(&slot)
             }
             Method::Luarocks { tree: Some(_), .. }

@@ -4,6 +4,9 @@
 //!    The slot gets its final name only when it is complete and synced. Kong cannot load it yet.
 //! 2. *Deploying* installs a staged release into a shared LuaRocks tree, if its method names one.
 //!    That happens only when the release is enabled, because the tree may be on Kong's Lua path.
+//!
+//! A slot's *note* is its metadata file. *Extras* are a release's modules outside the plugin's own
+//! directory.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -68,7 +71,7 @@ fn required_space(package: &Package, method: &Method) -> u64 {
     }
 }
 
-/// Writes and syncs the executables of an artifact, which its outline does not have.
+/// Writes and syncs the executables of a Go plugin, which [`read_checked_package`] has skipped.
 fn write_executables(artifact: &Blob, dir: &Path) -> Result<(), Failure> {
     let mut write = |path: &str, content: &mut dyn Read| {
         let path = dir.join(path);
@@ -172,6 +175,7 @@ impl Packages {
         .await?;
         self.set_notice(plugin, None);
 
+        // Keep an intact slot, and replace a damaged one.
         let placement = release.placement();
         let target = self.slot(plugin, &placement);
         if target.exists() {
@@ -191,6 +195,7 @@ impl Packages {
             .apply_method(&package, release, &draft, lua_path)
             .await?;
 
+        // Write the files, and then hash what is on the disk.
         let is_verified = run_blocking({
             let target = target.clone();
             let packages = self.clone();

@@ -1,10 +1,11 @@
-//! Manages plugins in a shared LuaRocks tree. It has one copy of each plugin, changes file by file,
-//! and contains rocks of others.
+//! Installs and removes plugins in a LuaRocks tree that kctl shares with others, such as
+//! /usr/local. Such a tree has only one release of each plugin, and does not change atomically.
 //!
-//! A claim in the tree records what kctl installed there and for which agents, because several
-//! nodes of one machine may share a tree. kctl writes the claim before the first file and deletes
-//! it after the last one, so that after a crash it still recognizes its own partial installs.
-//! Modules of a plugin without a claim belong to others, and kctl never changes them.
+//! A *claim* is a JSON file in the tree. It records what kctl installed there and for which agents,
+//! because several nodes of one machine may share a tree. kctl writes the claim before the first
+//! file and deletes it after the last one, so that after a crash it still recognizes its own
+//! partial installs. Modules of a plugin without a claim belong to others, and kctl never changes
+//! them.
 //!
 //! The agent locks the tree, and hashes it after LuaRocks ran. Before an upgrade replaces files
 //! that Kong runs, the agent links the rollback target to its own copies. It deletes files only
@@ -171,6 +172,7 @@ impl RockTree<'_> {
             return Ok(());
         }
 
+        // An earlier install of kctl's may have been killed, and left broken records.
         if !claim.former.is_empty() {
             self.repair_records(work_dir, &rock).await?;
         }
@@ -183,6 +185,7 @@ impl RockTree<'_> {
         }
 
         if self.has_release(&digest) {
+            // The former releases are gone, so narrow the claim to the new one.
             self.delete_displaced_dirs(work_dir, &claim)?;
             claim.extras = self.extras.iter().cloned().collect();
             claim.former = BTreeSet::new();
@@ -190,7 +193,8 @@ impl RockTree<'_> {
         }
 
         let message = format!(
-            "after the install by LuaRocks, the files in {} differ from {} {}; there may be extra files that no rock owns",
+            "after the install by LuaRocks, the files in {} differ from {} {}; there may be \
+             extra files that no rock owns",
             self.dir().display(),
             self.plugin,
             package.version
@@ -271,6 +275,7 @@ impl RockTree<'_> {
         };
         claim.owners.remove(self.owner);
         if !claim.owners.is_empty() {
+            // Other agents still need the files.
             self.write_claim(work_dir, &claim)?;
             return Ok(Vec::new());
         }
@@ -280,7 +285,7 @@ impl RockTree<'_> {
         // An interrupted upgrade leaves the former version too.
         for version in installed_rocks(self.tree)
             .into_iter()
-            .filter(|r| r.name == rock.name)
+            .filter(|installed| installed.name == rock.name)
         {
             self.luarocks.remove(work_dir, self.tree, &version).await?;
         }
@@ -350,7 +355,7 @@ impl RockTree<'_> {
     fn delete_displaced_dirs(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
         let prefixes: Vec<String> = versions
-            .map(|v| Rock::of(self.plugin, v).versioned_prefix())
+            .map(|version| Rock::of(self.plugin, version).versioned_prefix())
             .collect();
         let root = self.tree.join(TREE_LUA_DIR);
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
@@ -372,18 +377,19 @@ impl RockTree<'_> {
     /// without a manifest.
     fn delete_incomplete_versions(&self, work_dir: &WorkDir, rock: &Rock) {
         let rock_dir = rock.dir(self.tree);
-        let versions = rock_dir
-            .parent()
-            .and_then(|dir| fs::read_dir(dir).ok())
-            .into_iter()
+        let Some(entries) = rock_dir.parent().and_then(|dir| fs::read_dir(dir).ok()) else {
+            return;
+        };
+        let incomplete_versions = entries
             .flatten()
-            .flatten();
-        for version in versions
-            .map(|e| e.path())
-            .filter(|v| v.is_dir() && !v.join("rock_manifest").exists())
-        {
+            .map(|entry| entry.path())
+            .filter(|dir| dir.is_dir() && !dir.join("rock_manifest").exists());
+        for version in incomplete_versions {
             if let Err(error) = work_dir.remove_tree(&version) {
-                tracing::warn!(%error, path = %version.display(), "could not delete an incomplete rock");
+                tracing::warn!(
+                    %error, path = %version.display(),
+                    "could not delete an incomplete rock"
+                );
             }
         }
     }
@@ -428,7 +434,8 @@ impl RockTree<'_> {
         );
         if work_dir.rights.drops_root() {
             message += &format!(
-                "; it acts as user {}, who can replace LuaRocks or the tree, so give the tree to that user",
+                "; it acts as user {}, who can replace LuaRocks or the tree, so give the tree \
+                 to that user",
                 work_dir.rights.user
             );
         }
@@ -496,15 +503,19 @@ impl RockTree<'_> {
             return Ok(());
         }
 
+        self.ensure_no_unclaimed_files(claim.as_ref())
+    }
+
+    /// Fails if one of the release's paths exists already, and `claim` does not cover it.
+    fn ensure_no_unclaimed_files(&self, claim: Option<&Claim>) -> Result<(), Failure> {
         for extra in &self.extras {
-            let is_claimed = claim
-                .as_ref()
-                .is_some_and(|claim| claim.extras.contains(extra));
+            let is_claimed = claim.is_some_and(|claim| claim.extras.contains(extra));
             if is_claimed || !self.tree.join(TREE_LUA_DIR).join(extra).exists() {
                 continue;
             }
             let message = format!(
-                "{extra} exists in {} already, but is not part of this plugin; remove it there first, or choose another tree",
+                "{extra} exists in {} already, but is not part of this plugin; remove it \
+                 there first, or choose another tree",
                 self.tree.display()
             );
             return Err(Failure::new(Code::MODULE_OWNED_BY, message));
@@ -527,7 +538,8 @@ impl RockTree<'_> {
 
     fn ownership_failure(&self, owner: &str) -> Failure {
         let message = format!(
-            "kong.plugins.{} in {} belongs to {owner}; remove it there first, or choose another tree",
+            "kong.plugins.{} in {} belongs to {owner}; remove it there first, or choose \
+             another tree",
             self.plugin,
             self.tree.display()
         );

@@ -92,9 +92,9 @@ impl WorkDir {
         });
     }
 
-    /// The path under which LuaRocks gets `tree`. It demands to write to the top of a tree and to
-    /// its `bin`, which stay root's in /usr/local. So another user gets a tree of links to the two
-    /// directories that a plugin needs.
+    /// The path to pass to LuaRocks for `tree`. LuaRocks demands write access to the top of a tree
+    /// and to its `bin`, which belong to root in /usr/local. So if it runs as another user, it gets
+    /// a *view*: a temporary tree with links to the two directories that a plugin needs.
     pub fn view_of(&self, tree: &Path) -> io::Result<PathBuf> {
         if !self.rights.drops_root() || tree.starts_with(self.path()) {
             return Ok(tree.to_owned());

@@ -34,6 +34,7 @@ pub fn find_obstacle(
 
     let usual_limit = observed.policy.max_old_sets;
     let limit = match spec.purpose(plugin) {
+        // A bug that tests switch on, to show that they would catch it.
         _ if Mutant::RescueWaitsForOldWorkers.is_planted() => usual_limit,
         Purpose::Change => usual_limit,
         Purpose::Fix => usual_limit.saturating_add(SETS_OF_A_ROLLBACK),

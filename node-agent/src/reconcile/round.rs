@@ -49,6 +49,7 @@ pub(super) struct PluginRound<'a> {
 }
 
 impl PluginRound<'_> {
+    /// Returns `None` if the plugin needs nothing, or has to wait.
     pub(super) fn next_step(&self) -> Option<NextStep> {
         if self.is_held() {
             // An operation may stage another release, but the present state stays.
@@ -109,8 +110,8 @@ impl PluginRound<'_> {
         let awaits_start = observed.next_start.awaits(self.plugin);
         let is_due = match enabled {
             Some(_) => {
-                !self.has_proven_release()
-                    || (awaits_start && observed.policy.heal && self.is_dropped_from_conf())
+                let was_undone_by_others = awaits_start && self.is_dropped_from_conf();
+                !self.has_proven_release() || (was_undone_by_others && observed.policy.heal)
             }
             // Remove only a name that Kong has never read. Any other removal needs a running Kong
             // as its proof.
@@ -168,14 +169,14 @@ impl PluginRound<'_> {
             return None;
         }
 
+        // An arranged release was tested when it was arranged. A plugin that is given back to the
+        // user runs the user's own copy again. Every other change needs a preflight first.
         let enabled = self.spec.enabled.as_ref();
         let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_proven_release();
-        if !is_arranged
-            && !self.gives_back()
-            && !self
-                .attempts
-                .has_passed(self.plugin, enabled, Preflight::Parse)
-        {
+        let has_passed = self
+            .attempts
+            .has_passed(self.plugin, enabled, Preflight::Parse);
+        if !is_arranged && !self.gives_back() && !has_passed {
             return Some(NextStep::now(
                 self.preflight_action(enabled, Preflight::Parse),
             ));
@@ -207,16 +208,22 @@ impl PluginRound<'_> {
     /// rejects every list without it.
     pub(super) fn is_required_but_unlisted(&self) -> bool {
         let kong = &self.observed.kong;
-        kong.enabled_in_cluster
+        let is_in_use = kong
+            .enabled_in_cluster
             .as_ref()
-            .is_some_and(|used| used.contains(self.plugin.as_str()))
-            && self.spec.enabled.is_some()
-            && !self.is_named_in(&kong.conf_plugins)
-            && !self.is_held()
-            && self
-                .attempts
-                .failure(self.plugin, self.spec.grant)
-                .is_none()
+            .is_some_and(|used| used.contains(self.plugin.as_str()));
+        let is_unlisted = self.spec.enabled.is_some() && !self.is_named_in(&kong.conf_plugins);
+        is_in_use && is_unlisted && self.is_ready_for_reload()
+    }
+
+    /// Whether only the reload is missing. A pause between retries does not count as an obstacle.
+    fn is_ready_for_reload(&self) -> bool {
+        let has_failed = self
+            .attempts
+            .failure(self.plugin, self.spec.grant)
+            .is_some();
+        !self.is_held()
+            && !has_failed
             && self.plan_staging().is_none()
             && matches!(self.plan_reload(), Some(NextStep::Reload))
     }
@@ -272,8 +279,8 @@ impl PluginRound<'_> {
                 self.was_proven() && observed.proof_holds && !has_drifted
             }
             None => {
-                self.was_proven()
-                    && (self.is_foreign() || (self.is_gone() && !self.is_loaded_state_unknown()))
+                let is_surely_gone = self.is_gone() && !self.is_loaded_state_unknown();
+                self.was_proven() && (self.is_foreign() || is_surely_gone)
             }
         }
     }
@@ -281,18 +288,20 @@ impl PluginRound<'_> {
     /// Whether nothing that the agent started can still load the plugin: neither `plugins`, nor an
     /// edit with an unknown outcome, nor workers that read such an edit.
     pub(super) fn is_gone(&self) -> bool {
+        if self.is_listed() {
+            return false;
+        }
+
         let kong = &self.observed.kong;
         let is_managed = self.observed.managed.contains(self.plugin);
         let is_loaded = kong
             .loaded
             .as_ref()
             .is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()));
+        // While old workers run, the list of loaded plugins may come from one of them.
         let has_no_old_workers = kong.facts.old_workers == 0;
         let has_unproven_edit = kong.unproven.contains(self.plugin.as_str());
         let may_be_loaded = has_unproven_edit || (is_loaded && has_no_old_workers);
-        if self.is_listed() {
-            return false;
-        }
         !is_managed || !may_be_loaded
     }
 

@@ -54,7 +54,8 @@ impl Server {
             return Ok(false);
         }
 
-        // The copy in the home runs only after this program has switched to the user of the server.
+        // Run this executable under the keeper's name. The keeper's own file runs only after the
+        // switch to the server's user, because other users may be able to replace it.
         let mut detach = Command::new(OWN_PROGRAM);
         detach
             .arg0(self.keeper())
@@ -68,8 +69,8 @@ impl Server {
             Err(error) => error.to_string(),
         };
         Err(self.down_failure(&format!(
-            "cannot start: {why}; Kong's workers must be able to run programs in {}, so check its modes and that it is not \
-             mounted noexec",
+            "cannot start: {why}; Kong's workers must be able to run programs in {}, so check \
+             its modes and that it is not mounted noexec",
             self.lua_dir.display()
         )))
     }
@@ -91,6 +92,8 @@ impl Server {
         self.start_and_wait(0, limit)
     }
 
+    /// Starts the keeper and polls the socket. Fails after `limit`, or once the server has exited
+    /// more than `allowed_exits` times.
     fn start_and_wait(&self, allowed_exits: u64, limit: Duration) -> Result<(), Failure> {
         let Some(user) = self.user() else {
             return Ok(());
@@ -101,6 +104,7 @@ impl Server {
                 user.id
             )));
         }
+
         let earlier_exits = self.exits().count;
         let deadline = Instant::now() + limit;
         self.keep_running()?;
@@ -167,7 +171,8 @@ impl Server {
             return Ok(());
         }
         Err(format!(
-            "describes {} {}, and differs from the {DUMP_FILE} of the release; build all executables from the same sources",
+            "describes {} {}, and differs from the {DUMP_FILE} of the release; build all \
+             executables from the same sources",
             dump.name(),
             dump.version()
         ))
@@ -254,7 +259,7 @@ impl Server {
             .into_iter()
             .flat_map(|program| self.find_processes(&program))
             .map(Pid::as_raw_pid);
-        // Any user can give a process the same command line.
+        // Check the owner too, because any user can give a process the same command line.
         let mut own_pids =
             pids.filter(|pid| process::credentials(*pid).is_some_and(|(id, _)| id == user.id));
         let outcome = own_pids.try_for_each(|pid| {
@@ -269,8 +274,8 @@ impl Server {
             return Ok(());
         };
         let message = format!(
-            "the server of {} ends with the login or unit of the control group {}, because kctl cannot move it to Kong's \
-             ({}); see kctl explain {}",
+            "the server of {} ends with the login or unit of the control group {}, because \
+             kctl cannot move it to Kong's ({}); see kctl explain {}",
             self.plugin,
             error.group,
             error.cause,
@@ -296,7 +301,7 @@ impl Server {
         match &args[..] {
             [first, ..] if Path::new(first) != program => false,
             [_, verb] => verb == keeper::KEEP,
-            // All servers of a release have the same program.
+            // All servers of a release have the same program, so their directory tells them apart.
             [_, flag, work, ..] => {
                 flag == keeper::PREFIX_FLAG && Path::new(work) == self.work_dir()
             }

@@ -116,7 +116,7 @@ fn detach(server: &Server) -> io::Result<()> {
         set_thread_uid(Uid::from_raw(user.id))?;
     }
 
-    // Root runs no copy, because other users may be able to replace it.
+    // Root must not run the keeper's copy, because other users may be able to replace it.
     let mut keep = Command::new(if user.id == 0 {
         OWN_PROGRAM.into()
     } else {
@@ -167,7 +167,7 @@ fn keep(server: &Server) -> io::Result<()> {
         return Ok(());
     }
     let program = server.executable();
-    // The server of a killed keeper may still listen.
+    // Adopt the server of a killed keeper if it still listens.
     let mut orphan = server
         .find_processes(&program)
         .into_iter()
@@ -185,6 +185,7 @@ fn keep(server: &Server) -> io::Result<()> {
             Err(error) => Some(format!("cannot run {} ({error})", program.display())),
         };
 
+        // Stop for good once the home is deleted.
         let Some(exit_reason) = exit_reason else {
             return Ok(());
         };

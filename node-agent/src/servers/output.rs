@@ -226,9 +226,13 @@ mod tests {
 
     #[test]
     fn a_panic_is_quoted_with_its_place_in_the_plugin() {
-        let output = "2026/01/02 03:04:05 EOF\npanic: runtime error: index out of range\n\ngoroutine 7 [running]:\n\
-            panic({0x7a, 0xc0})\n\t/usr/lib/go/src/runtime/panic.go:890 +0x262\n\
-            main.Config.Access({{0xc0, 0x6}}, 0xc0)\n\t/src/auth/main.go:41 +0x2b4\n";
+        let output = "2026/01/02 03:04:05 EOF\n\
+             panic: runtime error: index out of range\n\n\
+             goroutine 7 [running]:\n\
+             panic({0x7a, 0xc0})\n\
+             \t/usr/lib/go/src/runtime/panic.go:890 +0x262\n\
+             main.Config.Access({{0xc0, 0x6}}, 0xc0)\n\
+             \t/src/auth/main.go:41 +0x2b4\n";
         assert_eq!(
             find_exit_cause(output).unwrap(),
             "panic: runtime error: index out of range (at main.go:41)"

@@ -183,8 +183,8 @@ impl<'a> OpenStream<'a> {
         Ok(())
     }
 
-    /// Renews the lease for the heartbeats up to `acked_seq`. It counts from when a heartbeat was
-    /// sent. For the leader it counts from the arrival, so it always ends here first.
+    /// Renews the lease for the heartbeats up to `acked_seq`. The agent counts the lease from when
+    /// it sent a heartbeat, and the leader from its arrival. So the lease always ends here first.
     fn renew_lease(&mut self, acked_seq: u64) {
         self.acked_seq = self.acked_seq.max(acked_seq);
         while let Some(&(seq, sent_at)) = self.unacked_heartbeats.front()
@@ -250,10 +250,10 @@ impl<'a> OpenStream<'a> {
 
 /// Whether no plugin is in the middle of a step.
 fn is_at_rest(status: &NodeStatus) -> bool {
-    status
-        .plugins
-        .values()
-        .all(|plugin| mark(plugin.word.as_str()).0 != Tone::Busy)
+    status.plugins.values().all(|plugin| {
+        let tone = mark(plugin.word.as_str()).0;
+        tone != Tone::Busy
+    })
 }
 
 fn heartbeat_period(welcome: &pb::Welcome) -> Duration {

@@ -42,14 +42,15 @@ impl PluginReport<'_> {
 
         if let Some(step) = current_step {
             status.word = step;
-            // Tries take longer than the pauses between them, and would hide why they repeat. A try
-            // that has reached the proof is past that obstacle.
+            // Keep showing why earlier tries had to wait. Tries take longer than the pauses between
+            // them, so users would hardly see it. A try that has reached the proof is past that.
             status.waiting = match step {
                 StepWord::Proving => None,
                 _ => attempts.repeated_wait(plugin, spec.grant).cloned(),
             };
         } else if reconcile::is_foreign(plugin, spec, observed) {
-            // The preflight of a takeover has its own reasons to fail.
+            // Others have listed the plugin. If kctl was to take it over and the preflight for that
+            // has failed, keep that failure.
             let has_failed_preflight = status.failure.is_some() && spec.preflight.is_some();
             if !has_failed_preflight {
                 let message =
@@ -59,7 +60,8 @@ impl PluginReport<'_> {
             status.word = StepWord::Failed;
         } else if spec.operation.is_empty() && reconcile::is_held(plugin, spec, observed) {
             let message = format!(
-                "{plugin} on this node differs from the restored control plane; kctl changes nothing until you decide which one is right"
+                "{plugin} on this node differs from the restored control plane; kctl changes \
+                 nothing until you decide which one is right"
             );
             status.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
             status.word = StepWord::Held;
@@ -255,7 +257,8 @@ impl PluginReport<'_> {
         self.is_as_wanted() && has_wanted_files && !self.observed.rollback_due && !is_repair_waiting
     }
 
-    /// Finds why the agent can do no more for an arranged plugin.
+    /// Finds why the agent can do no more for an arranged plugin: Kong still has to start, or the
+    /// node keeps the arranged release because the wanted one has failed.
     fn find_wait_for_start(&self) -> Option<Failure> {
         let release = self.observed.proven.listed.get(self.plugin)?;
         let enabled = self.spec.enabled.as_ref()?;

@@ -2,86 +2,91 @@
 //!
 //! - The *timeline* counts requests, statuses and crashes in slices of time.
 //! - The *errors* are uncaught Lua errors, by plugin and release.
-//! - A *watch* counts requests and errors since a new release was proven, and has the result of its
-//!   *probes* (test requests).
+//! - A *watch* counts requests and errors since Kong was proven to run a new release, and has the
+//!   result of its *probes* (test requests); see [`watches`].
 //!
-//! The inputs are samples ([`Recorder::record`]), the observation of each *turn* of the agent's
-//! loop ([`Recorder::on_turn`]), and announced reloads. [`Recorder::update_report`] decides when
-//! the leader gets a new report: at once after an important event, and otherwise at intervals.
+//! This file takes the three inputs:
+//!
+//! - [`Recorder::record`] takes a *sample*: what Kong has logged since the last one.
+//! - [`Recorder::announce_reload`] learns which releases Kong's next workers will run.
+//! - [`Recorder::on_turn`] learns the spec and the running releases, on each *turn* of the agent's
+//!   loop.
+//!
+//! [`report`] decides when the leader gets a new report.
 //!
 //! While Kong lacks its database, errors, statuses and latency say nothing about a release. They
 //! are left out, and watches begin anew afterwards. Crashes still count.
 #![deny(clippy::disallowed_methods)]
 
+mod report;
+mod watches;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, ReleaseRef};
+use kctl_shared::spec::{Failure, NodeSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
-use kctl_shared::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS, Watch};
+use kctl_shared::traffic::{TrafficReport, WATCH_MS};
 
 use super::activity::Activity;
 use super::tally::Tally;
 use super::workers::{Releases, Workers};
 use crate::gateway::{LogHistory, Pace, TrafficSample, UncaughtError};
 use crate::reconcile::{DrainState, NodeObservation};
+use watches::{ActiveWatch, find_due_watches};
 
 /// A node is inactive after this long without a request, an error or a crash.
 const QUIET_MS: u64 = 15_000;
 /// An outage of the database may have begun so many milliseconds before the agent knows it.
 const UNNOTICED_MS: u64 = 5_000;
-/// The time between two reports while no operation needs them.
-const SLOW_REPORT_INTERVAL_MS: u64 = 6 * SLICE_MS;
 
+/// Everything that the agent knows about its Kong's traffic. It does no I/O.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    /// Probes that Kong has not counted yet. They are no traffic.
-    pub uncounted_probes: u64,
-    /// The parts of the next report that samples bring.
+    // What was counted.
+    /// The next report, so far without its errors and watches.
     draft: TrafficReport,
-    /// The report that the leader has, with its time.
-    last_report: Option<(Timestamp, TrafficReport)>,
     workers: Workers,
     activity: Activity,
     /// Uncaught errors, and exits of plugin servers.
     errors: Tally,
     /// Errors that plugins have logged themselves.
     logged: Tally,
+
+    // The watches, and what the next one starts with.
     watches: BTreeMap<PluginName, ActiveWatch>,
-    /// Plugins whose errors so far are all of the release that is to be watched.
+    /// Probes that are not in Kong's log yet. They will be subtracted from the traffic.
+    pub uncounted_probes: u64,
+    /// Plugins that have just got a new release. Their watches take over its errors so far.
     newly_loaded: BTreeSet<PluginName>,
-    /// The agent has reloaded Kong since its last turn.
-    has_reloaded: bool,
+    /// The node had traffic before it was drained. Its load balancer may take seconds to send some
+    /// again.
+    was_busy_before_drain: bool,
+    /// The node had traffic before the reload. The new release may keep every request from ending.
+    was_busy_before_reload: bool,
+
+    // When to report.
+    /// The report that the leader has, with its time.
+    last_report: Option<(Timestamp, TrafficReport)>,
     /// The leader needs the timeline at once.
     is_report_urgent: bool,
+    /// The agent has reloaded Kong since its last turn.
+    has_reloaded: bool,
     /// The spec has a running operation.
     has_operation: bool,
+
+    // The node and its database.
     /// The agent can count this Kong's requests.
     is_counted: bool,
     /// Hooks take the node out of its load balancer for a change.
     drains: bool,
     /// A change restarts Kong.
     restarts: bool,
-    /// The node had traffic before it was drained. Its load balancer may take seconds to send some
-    /// again.
-    was_busy_before_drain: bool,
-    /// The node had traffic before the reload. The new release may keep every request from ending.
-    was_busy_before_reload: bool,
     lacks_database: bool,
+    /// The latest outage of the database; see [`Self::reported_outage`].
     last_outage: Option<Failure>,
-}
-
-#[derive(Debug)]
-struct ActiveWatch {
-    watch: Watch,
-    started_at: Timestamp,
-    /// The node has had traffic, so it does not count as idle any more.
-    expects_traffic: bool,
-    /// The next turn with a database sends its probes.
-    are_probes_due: bool,
-    errors: Tally,
 }
 
 impl Recorder {
@@ -109,8 +114,8 @@ impl Recorder {
         }
     }
 
-    /// Whether the next turn needs a sample of its own: the first one, and one that reports a
-    /// proof.
+    /// Whether the next turn needs a fresh sample. The first turn does, and so does the one after a
+    /// reload, which reports the proof.
     pub fn needs_sample(&self) -> bool {
         self.last_report.is_none() || self.has_reloaded
     }
@@ -123,18 +128,19 @@ impl Recorder {
         now: Timestamp,
     ) {
         let next_releases = digests(releases);
-        for (plugin, _) in spec
-            .iter()
-            .flat_map(|spec| find_due_watches(spec, releases))
-        {
+        let due_watches = spec
+            .map(|spec| find_due_watches(spec, releases))
+            .unwrap_or_default();
+        for plugin in due_watches.into_keys() {
             let release = next_releases.get(plugin.as_str());
-            // An earlier attempt may have left errors of this release.
             if release != self.workers.current_releases.get(plugin.as_str()) {
+                // Forget the errors that an earlier attempt with this release may have left.
                 self.errors
                     .retain(|error| error.release.as_ref() != release);
                 self.newly_loaded.insert(plugin.clone());
             }
         }
+
         self.workers.next_releases = Some(next_releases);
         self.has_reloaded = true;
         self.was_busy_before_reload = self.activity.is_busy(now);
@@ -144,7 +150,8 @@ impl Recorder {
     pub fn note_outage(&mut self, outage: Option<Failure>, now: Timestamp) {
         let lacked_database = std::mem::replace(&mut self.lacks_database, outage.is_some());
         if outage.is_none() {
-            if self.reported_outage().is_none() && self.last_outage.is_some() {
+            let is_outage_settled = self.last_outage.is_some() && self.reported_outage().is_none();
+            if is_outage_settled {
                 self.last_outage = None;
                 self.is_report_urgent = true;
             }
@@ -152,24 +159,27 @@ impl Recorder {
         }
 
         self.last_outage = outage;
+        // Keep the watches at their beginning until the database is back.
         for active in self.watches.values_mut() {
             active.started_at = now;
             active.watch.requests = self.is_counted.then_some(0);
         }
         if !lacked_database {
-            // The outage is new. It may have spoilt the last slices before the agent noticed it.
             self.is_report_urgent = true;
-            let timeline = &mut self.draft.timeline;
-            let spoilt_slices = timeline
-                .ending_at(timeline.until)
-                .within(now.minus_ms(UNNOTICED_MS)..now)
-                .count();
-            timeline
-                .slices
-                .iter_mut()
-                .rev()
-                .take(spoilt_slices)
-                .for_each(mark_as_outage);
+            self.mark_unnoticed_outage(now);
+        }
+    }
+
+    /// Marks the last slices as part of a new outage, which may have spoilt them before the agent
+    /// noticed it.
+    fn mark_unnoticed_outage(&mut self, now: Timestamp) {
+        let timeline = &mut self.draft.timeline;
+        let spoilt_slices = timeline
+            .ending_at(timeline.until)
+            .within(now.minus_ms(UNNOTICED_MS)..now)
+            .count();
+        for slice in timeline.slices.iter_mut().rev().take(spoilt_slices) {
+            mark_as_outage(slice);
         }
     }
 
@@ -197,8 +207,10 @@ impl Recorder {
         let current_releases = if is_proven {
             digests(&observed.proven.listed)
         } else {
+            // It is unknown which releases the workers run.
             Releases::default()
         };
+
         // On the first turn, all workers and all errors so far belong to the proven releases.
         if self.last_report.is_none() {
             self.workers.current_releases = current_releases.clone();
@@ -211,6 +223,7 @@ impl Recorder {
         }
         self.workers.current_releases = current_releases;
         self.workers.next_releases = None;
+
         self.is_report_urgent |= std::mem::take(&mut self.has_reloaded);
         self.has_operation = spec.is_some_and(|spec| {
             spec.plugins
@@ -220,93 +233,24 @@ impl Recorder {
         self.drains = observed.policy.drains;
 
         let new_watches = self.update_watches(spec, observed, now);
+        // The new watches have taken over what was noted for them.
         self.newly_loaded.clear();
         if !new_watches.is_empty() {
             self.was_busy_before_reload = false;
         }
+        // While the node is drained, keep the value from before.
         if observed.drain_state == DrainState::In {
             self.was_busy_before_drain = self.drains && self.activity.is_busy(now);
         }
         new_watches
     }
 
-    /// Starts and ends watches as the spec asks. Returns those whose probes are to be sent now.
-    fn update_watches<'a>(
-        &mut self,
-        spec: Option<&'a NodeSpec>,
-        observed: &NodeObservation,
-        now: Timestamp,
-    ) -> Vec<(&'a PluginName, &'a [Probe])> {
-        let kong = &observed.kong;
-        let due_watches = spec
-            .map(|spec| find_due_watches(spec, &observed.proven.listed))
-            .unwrap_or_default();
-        self.watches.retain(|plugin, active| {
-            due_watches
-                .get(plugin)
-                .is_some_and(|(grant, _)| *grant == active.watch.grant)
-        });
-
-        let mut new_watches = Vec::new();
-        for (plugin, (grant, probes)) in due_watches {
-            if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
-                self.watches
-                    .insert(plugin.clone(), self.start_watch(plugin, grant, now));
-            }
-            if !self.lacks_database
-                && let Some(active) = self.watches.get_mut(plugin)
-                && active.are_probes_due
-            {
-                active.are_probes_due = !probes.is_empty();
-                new_watches.push((plugin, probes));
-            }
-        }
-
-        for (plugin, active) in &mut self.watches {
-            active.watch.configured |= kong
-                .enabled_in_cluster
-                .iter()
-                .any(|used| used.contains(plugin.as_str()));
-            // A drained node gets no requests, so the time of its watch does not run yet.
-            if observed.drain_state != DrainState::In {
-                active.started_at = now;
-            }
-        }
-        new_watches
-    }
-
-    fn start_watch(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
-        // The release has served requests while the agent proved it, so keep its errors so far.
-        let mut errors = self.errors.clone();
-        let release = self.workers.current_releases.get(plugin.as_str());
-        errors.retain(|error| {
-            self.newly_loaded.contains(plugin)
-                && release.is_some()
-                && error.release.as_ref() == release
-        });
-
-        let watch = Watch {
-            grant,
-            requests: self.is_counted.then_some(0),
-            ..Watch::default()
-        };
-        let expects_traffic =
-            self.was_busy_before_drain || self.was_busy_before_reload || !self.is_counted;
-        ActiveWatch {
-            watch,
-            started_at: now,
-            expects_traffic,
-            are_probes_due: true,
-            errors,
-        }
-    }
-
     /// Adds a sample to the timeline, the errors and the watches.
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
         let is_reload = self.workers.observe(&sample, now);
         self.is_report_urgent |= self.draft.timeline.slices.is_empty();
-        if let Some(past) = &sample.history {
-            self.record_past(past, now);
+        if let Some(history) = &sample.history {
+            self.record_log_history(history, now);
         }
 
         let mut counts = self.without_probes(sample.counts);
@@ -342,15 +286,6 @@ impl Recorder {
         self.restarts = sample.restarts;
     }
 
-    fn count_watched_requests(&mut self, requests: u64) {
-        for active in self.watches.values_mut() {
-            if !self.lacks_database {
-                *active.watch.requests.get_or_insert(0) += requests;
-            }
-            active.expects_traffic |= requests > 0;
-        }
-    }
-
     /// Tallies the sample's errors. Returns how many count for the timeline: uncaught errors of
     /// serving workers, and exits of plugin servers.
     fn record_errors(&mut self, sample: &TrafficSample, now: Timestamp) -> u64 {
@@ -368,6 +303,7 @@ impl Recorder {
             }
         }
         for line in &sample.logged {
+            // These lines are tallied, but do not count for the timeline.
             if self.workers.is_serving(line.pid) {
                 let release = self.workers.current_releases.get(&line.plugin).copied();
                 self.logged.record(line, release, Some(now));
@@ -390,10 +326,10 @@ impl Recorder {
 
     /// Begins the timeline with what Kong's logs have from before the agent's start, so that a
     /// change right after the start has a baseline.
-    fn record_past(&mut self, past: &LogHistory, now: Timestamp) {
+    fn record_log_history(&mut self, history: &LogHistory, now: Timestamp) {
         let timeline = &mut self.draft.timeline;
-        let mut pending_reload = past.reloaded_at;
-        for (second, counts) in past.answers.iter().filter(|(second, _)| *second <= now) {
+        let mut pending_reload = history.reloaded_at;
+        for (second, counts) in history.answers.iter().filter(|(second, _)| *second <= now) {
             let end = second.plus_ms(1_000).min(now).max(timeline.until);
 
             // A reload ends a slice, and marks the one that follows.
@@ -422,13 +358,13 @@ impl Recorder {
             self.activity.record(end);
         }
 
-        for (at, error) in &past.errors {
+        for (at, error) in &history.errors {
             self.record_error(error, now.min(*at));
         }
     }
 
-    /// Returns whether it is an error of a serving worker. One of a replaced worker only adds to
-    /// the count of its release.
+    /// Tallies an uncaught error, and returns whether it counts for the timeline. An error of a
+    /// replaced worker does not: it only adds to the count of its release.
     fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
         if self.lacks_database {
             return false;
@@ -452,97 +388,7 @@ impl Recorder {
         true
     }
 
-    /// Subtracts the agent's own probes. It is unknown which of the answers were theirs, so their
-    /// number is subtracted from each class of status.
-    fn without_probes(&mut self, counts: Counts) -> Counts {
-        let probes = self.uncounted_probes.min(counts.requests);
-        self.uncounted_probes -= probes;
-        let probe_counts = Counts {
-            requests: probes,
-            successes: probes,
-            client_errors: probes,
-            server_errors: probes,
-            ..Counts::default()
-        };
-        counts.zip(probe_counts, u64::saturating_sub)
-    }
-
-    pub fn record_probe_answers(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
-        self.uncounted_probes = 0;
-        let Some(active) = self.watches.get_mut(plugin) else {
-            return;
-        };
-        // The probes stay due, and are sent again after the outage.
-        if self.lacks_database {
-            return;
-        }
-        active.are_probes_due = false;
-        active.watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
-        active.watch.probe_failure = answers.into_iter().find_map(Result::err);
-    }
-
-    pub fn report(&self) -> Option<&TrafficReport> {
-        self.last_report.as_ref().map(|(_, report)| report)
-    }
-
-    /// Replaces the report if a new one is due. Returns whether it did.
-    pub fn update_report(&mut self, now: Timestamp) -> bool {
-        self.errors.expire(now);
-        self.logged.expire(now);
-        self.logged.retain(|line| line.ongoing.is_some());
-
-        let report = self.build_report(now);
-        let is_due = self.is_report_due(&report, now);
-        if is_due {
-            self.last_report = Some((now, report));
-            self.is_report_urgent = false;
-        }
-        is_due
-    }
-
-    fn build_report(&self, now: Timestamp) -> TrafficReport {
-        let busy = self.activity.is_busy(now);
-        TrafficReport {
-            busy,
-            interrupts: self.drains || self.restarts,
-            errors: self.errors.list(),
-            logged: self
-                .logged
-                .list()
-                .into_iter()
-                .map(|line| LuaError {
-                    words: String::new(),
-                    ..line
-                })
-                .collect(),
-            watches: self
-                .watches
-                .iter()
-                .map(|(plugin, active)| (plugin.clone(), active.report(busy, now)))
-                .collect(),
-            ..self.draft.clone()
-        }
-    }
-
-    /// Whether the leader needs `report` now. If only counts have changed, it waits for the
-    /// interval.
-    fn is_report_due(&self, report: &TrafficReport, now: Timestamp) -> bool {
-        let Some((reported_at, last)) = &self.last_report else {
-            return true;
-        };
-        let interval_ms = match self.pace(now) {
-            Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
-            Pace::Busy | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
-        };
-        let has_interval_passed = now.0.abs_diff(reported_at.0) >= interval_ms;
-        let has_new_counts =
-            self.is_active(now) || last.errors != report.errors || last.watches != report.watches;
-        self.is_report_urgent
-            || (has_new_counts && has_interval_passed)
-            || without_counts(last) != without_counts(report)
-    }
-
-    /// Whether anything has happened lately.
+    /// Whether the node has had requests, errors or crashes lately, or seems to hang.
     fn is_active(&self, now: Timestamp) -> bool {
         let timeline = &self.draft.timeline;
         let last = timeline
@@ -553,18 +399,6 @@ impl Recorder {
         let is_hanging = 2 * last.waited_ms > last.ms;
         // During an outage of the database, the timeline has no requests.
         has_events || is_hanging || (self.lacks_database && self.activity.is_busy(now))
-    }
-}
-
-impl ActiveWatch {
-    fn report(&self, busy: bool, now: Timestamp) -> Watch {
-        let watched_ms =
-            (busy || self.expects_traffic).then(|| now.0.abs_diff(self.started_at.0).min(WATCH_MS));
-        Watch {
-            watched_ms,
-            errors: self.errors.list(),
-            ..self.watch.clone()
-        }
     }
 }
 
@@ -587,48 +421,4 @@ fn digests(releases: &BTreeMap<PluginName, ReleaseRef>) -> Releases {
             .map(|(plugin, release)| (plugin.to_string(), release.digest))
             .collect(),
     )
-}
-
-/// The plugins to watch whose new release is among `listed`, with their grants and probes.
-fn find_due_watches<'a>(
-    spec: &'a NodeSpec,
-    listed: &BTreeMap<PluginName, ReleaseRef>,
-) -> BTreeMap<&'a PluginName, (Grant, &'a [Probe])> {
-    spec.watch
-        .iter()
-        .filter_map(|(plugin, probes)| {
-            let plugin_spec = spec.plugins.get(plugin)?;
-            let is_listed = listed
-                .get(plugin)?
-                .is_same_as(plugin_spec.enabled.as_ref()?);
-            is_listed.then_some((plugin, (plugin_spec.grant, probes.as_slice())))
-        })
-        .collect()
-}
-
-/// The part of a report whose changes the leader needs at once.
-fn without_counts(report: &TrafficReport) -> TrafficReport {
-    let mut report = TrafficReport {
-        timeline: Default::default(),
-        logged: Vec::new(),
-        ..report.clone()
-    };
-    // Of a watch's counts, keep only whether it has seen enough requests and time.
-    for watch in report.watches.values_mut() {
-        watch.requests = watch
-            .requests
-            .map(|count| u64::from(count >= WATCH_REQUESTS));
-        watch.watched_ms = watch.watched_ms.map(|ms| ms / WATCH_MS);
-    }
-    for error in report
-        .watches
-        .values_mut()
-        .flat_map(|watch| &mut watch.errors)
-        .chain(&mut report.errors)
-    {
-        error.words.clear();
-        error.count = 0;
-        error.ongoing = error.ongoing.map(|(first, _)| (first, first));
-    }
-    report
 }

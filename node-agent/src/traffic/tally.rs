@@ -72,6 +72,7 @@ impl Tally {
         );
     }
 
+    /// Merges an error into the entry of its line, which becomes the newest.
     fn add(&mut self, occurrence: LuaError, now: Option<Timestamp>) {
         let ongoing = now.map(|now| (now, now));
         let plugin = occurrence.plugin.clone();
@@ -98,6 +99,7 @@ impl Tally {
                 }
                 // This error begins a new series.
                 (Some((_, latest)), Some(_)) => error.earlier = Some(latest),
+                // The entry has no series, or this error has no time. Keep whichever exists.
                 (series, _) => error.ongoing = ongoing.or(series),
             }
         }
@@ -175,10 +177,10 @@ fn shared_pattern(existing: &LuaError, new: &LuaError) -> String {
 
 /// Replaces each word that has a digit with `#`, because addresses, ids and the paths of link
 /// directories differ every time. Names in Lua's quotes stay.
-fn pattern(words: &str) -> String {
+fn pattern(message: &str) -> String {
     let varies =
         |word: &str| word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with('\'');
-    words
+    message
         .split(' ')
         .map(|word| if varies(word) { "#" } else { word })
         .collect::<Vec<_>>()

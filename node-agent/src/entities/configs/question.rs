@@ -65,23 +65,28 @@ impl Questions {
         let question = self.exchange.fetch_question(id).await?;
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
+
+        // A blind question may not compare a value with a secret.
         if let Some(entry) = question.find_secret_guess(&kong) {
             let subject = entry.scope.subject(&entry.name);
             let message = format!(
-                "{subject} has a secret value, and comparing one needs the role operator; write {MASK} instead"
+                "{subject} has a secret value, and comparing one needs the role operator; \
+                 write {MASK} instead"
             );
             return Err(Failure::new(Code::ROLE_TOO_LOW, message));
         }
 
-        // Kong's verdict on a body can depend on the secrets that replace its masks. So a blind
-        // question skips Kong's checks for such entries.
+        // An entry may have a mask in place of a secret, which stands for the stored value. Kong's
+        // verdict can depend on that value, so a blind question skips Kong's checks for the entry.
         let unchecked: Vec<bool> = question
             .request
             .entries
             .iter()
             .map(|entry| question.blind && contains_mask(&entry.config.to_value()))
             .collect();
-        let edits_file = question.in_files && question.list.is_none() && !unchecked.contains(&true);
+        let is_listing = question.list.is_some();
+        let edits_file = question.in_files && !is_listing && !unchecked.contains(&true);
+
         let mut answer = question.answer(&kong);
         // Without a database, the digest also covers what differs between nodes, so send none.
         answer.digest = if kong.declarative { 0 } else { kong.digest };
@@ -91,6 +96,7 @@ impl Questions {
             && answer.comparison.problems.is_empty()
             && !answer.comparison.changes.is_empty()
         {
+            // Check that the declarative file could take the changes.
             let edit = answer
                 .set
                 .build_edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));

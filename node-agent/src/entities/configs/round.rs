@@ -1,4 +1,7 @@
-//! One round of the work on plugin configurations. The parent module defines revision and drift.
+//! One round of making Kong's plugin entities match the configurations that kctl manages.
+//!
+//! The leader's *task* names a *revision*: one version of these configurations. A difference that
+//! the revision did not cause is *drift*, and overwriting it is *healing*. The steps of a round:
 //!
 //! 1. Stop early if Kong's entities have not changed since they last matched the task.
 //! 2. Fetch the *set*: the configurations that the task wants.
@@ -12,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{ConfigSet, compare_usable};
+use kctl_kong_config::exchange::{ConfigSet, KongSnapshot, compare_usable};
 use kctl_kong_config::order::{Write, order};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::secret::Secrets;
@@ -74,8 +77,10 @@ struct RoundDiff {
     secrets: BTreeMap<String, Secrets>,
 }
 
+/// The last comparison that found nothing to write.
 struct LastInSync {
     task: ConfigTask,
+    /// The digest of all of Kong's plugin entities at that time.
     digest: u64,
     since: Instant,
 }
@@ -120,13 +125,7 @@ impl ConfigWorker {
             return Ok(false);
         }
 
-        if self
-            .cached_set
-            .as_ref()
-            .is_none_or(|(fetched_task, _)| fetched_task != task)
-        {
-            self.cached_set = Some((task.clone(), self.exchange.fetch_set(task).await?));
-        }
+        self.fetch_set_unless_cached(task).await?;
         let remaining = super::remaining_task(task, self.finished_task.as_ref());
         // Once the revision is in Kong, a difference is drift and no longer part of the revision.
         if !remaining.write
@@ -156,6 +155,8 @@ impl ConfigWorker {
         let writes = order(&diff.due);
         report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
         let has_written = self.write_changes(&remaining, &writes, &mut diff).await?;
+
+        // Start a new pause after a new refusal, and after the earlier ones were tried again.
         let has_new_refusal = diff
             .refused
             .keys()
@@ -178,6 +179,17 @@ impl ConfigWorker {
         Ok(has_written)
     }
 
+    async fn fetch_set_unless_cached(&mut self, task: &ConfigTask) -> Result<(), Failure> {
+        let is_cached = self
+            .cached_set
+            .as_ref()
+            .is_some_and(|(fetched_task, _)| fetched_task == task);
+        if !is_cached {
+            self.cached_set = Some((task.clone(), self.exchange.fetch_set(task).await?));
+        }
+        Ok(())
+    }
+
     /// Whether the last comparison found nothing to do, and still counts.
     fn is_still_in_sync(&self, task: &ConfigTask, digest: u64) -> bool {
         self.last_in_sync.as_ref().is_some_and(|last| {
@@ -187,6 +199,7 @@ impl ConfigWorker {
         })
     }
 
+    /// Notes whether the revision is finished, and whether later rounds may stop early.
     fn record_round_without_writes(
         &mut self,
         task: &ConfigTask,
@@ -199,6 +212,7 @@ impl ConfigWorker {
                 refused: report.refused.clone(),
             });
         }
+        // With refusals, the comparisons have to go on, so that these are tried again.
         if report.refused.is_empty() {
             self.last_in_sync = Some(LastInSync {
                 task: task.clone(),
@@ -209,8 +223,8 @@ impl ConfigWorker {
         }
     }
 
-    /// Makes the writes unless the task is held, and adds those that Kong rejects to
-    /// `diff.refused`. Returns whether it tried to change an entity.
+    /// Makes the writes unless a person has put the task on hold, and adds those that Kong rejects
+    /// to `diff.refused`. Returns whether it tried to change an entity.
     async fn write_changes(
         &self,
         task: &ConfigTask,
@@ -234,13 +248,7 @@ impl ConfigWorker {
 
         if let Some(edit) = edit {
             for (id, why) in self.gateway.declare(&edit, changes_entities).await? {
-                let entry = edit.put.iter().find(|entry| entry.id.as_ref() == Some(&id));
-                let body = entry.map(|entry| json!({ "name": entry.name, "config": entry.config }));
-                let subject = entry
-                    .map(|entry| entry.scope.subject(&entry.name))
-                    .unwrap_or_default();
-                let failure =
-                    scrub_rejection(&diff.secrets, &subject, &body.unwrap_or_default(), &why);
+                let failure = scrub_file_rejection(&diff.secrets, &edit, &id, &why);
                 diff.refused.insert(id, failure);
             }
         } else if changes_entities {
@@ -279,76 +287,39 @@ impl ConfigWorker {
         spec: &NodeSpec,
         recent_refusals: &BTreeMap<String, Failure>,
     ) -> Result<RoundDiff, Failure> {
-        let needs = set
-            .entries
-            .iter()
-            .filter(|entry| !task.except.contains(&entry.name))
-            .collect();
-        let mut kong = self.gateway.configuration(&needs).await?;
-        kong.mark_secret(&spec.secrets);
-        kong.rows.retain(|row| !task.except.contains(&row.plugin));
-
-        // Fit the entries to the schemas of the running releases, and compare those that Kong can
-        // have.
+        let kong = self.read_kong(task, set, spec).await?;
         let set = set.align_with_kong(&kong);
-        let mut fitted_entries = set.entries.clone();
-        for entry in &mut fitted_entries {
-            entry.fit(&kong.schemas);
-        }
-        let wanted = fitted_entries
-            .iter()
-            .enumerate()
-            .filter(|(_, entry)| !task.except.contains(&entry.name))
-            .collect();
-        let (mut comparison, unusable) = compare_usable(wanted, 0, &set.owned, &kong, false);
-        // Adopting an entity writes kctl's tag. After that, a missing tag is no difference.
-        comparison
-            .changes
-            .retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
-
-        let ids_with_new_fields = self.find_ids_with_new_fields(spec, &comparison.changes);
-        let is_due =
-            |id: &str| super::may_write(task, &set.changed, id) || ids_with_new_fields.contains(id);
-
-        // Sort the entries that Kong cannot have into refusals and conflicts.
-        let mut refused = BTreeMap::new();
-        let mut conflicts = Vec::new();
-        for (index, EntryProblem { code, message, .. }) in unusable {
-            let entry = &set.entries[index];
-            let message = format!("{}: {message}", entry.scope.subject(&entry.name));
-            match entry.id.clone() {
-                Some(id) if is_due(&id) || task.refused.contains_key(&id) => {
-                    refused.insert(id, Failure::new(code, message));
-                }
-                // Kong deletes a plugin entity together with its route.
-                _ if code == Code::CONFIG_REFERENCE_UNKNOWN => {}
-                _ => conflicts.push(message),
-            }
-        }
-
-        // An earlier refusal still counts while the entity differs.
-        for Change { id, .. } in &comparison.changes {
-            let recent_refusal = if is_due(id) {
-                recent_refusals.get(id)
-            } else {
-                None
-            };
-            if let Some(why) = recent_refusal.or(task.refused.get(id)) {
-                refused.insert(id.clone(), why.clone());
-            }
-        }
-
+        let (comparison, unusable) = compare_entries(task, &set, &kong);
         let changes = comparison.changes;
+
+        // Decide which of the changes this agent has to make.
+        let permission = WritePermission {
+            task,
+            changed_ids: &set.changed,
+            ids_with_new_fields: self.find_ids_with_new_fields(spec, &changes),
+        };
+        let (mut refused, conflicts) = classify_unusable(unusable, &set, &permission);
+        refused.extend(find_lasting_refusals(
+            &changes,
+            recent_refusals,
+            &permission,
+        ));
         let due: Vec<Change> = changes
             .iter()
-            .filter(|change| is_due(&change.id) && !refused.contains_key(&change.id))
+            .filter(|change| permission.covers(&change.id) && !refused.contains_key(&change.id))
             .cloned()
             .collect();
-        let usable: BTreeSet<&str> = comparison.ids.values().map(String::as_str).collect();
-        let is_usable = |id: &str| usable.contains(id) && !refused.contains_key(id);
-        let edit = kong
-            .declarative
-            .then(|| set.build_edit(&kong, &task.except, is_usable));
+
+        // A Kong without a database gets all usable entries in one edit of its file.
+        let edit = if kong.declarative {
+            let compared_ids: BTreeSet<&str> =
+                comparison.ids.values().map(String::as_str).collect();
+            let is_usable = |id: &str| compared_ids.contains(id) && !refused.contains_key(id);
+            Some(set.build_edit(&kong, &task.except, is_usable))
+        } else {
+            None
+        };
+
         let secrets = kong
             .schemas
             .iter()
@@ -361,6 +332,25 @@ impl ConfigWorker {
             edit,
             secrets: secrets.collect(),
         })
+    }
+
+    /// Reads Kong's plugin entities, and the schemas and objects that the set refers to. Leaves out
+    /// the plugins in `task.except`.
+    async fn read_kong(
+        &self,
+        task: &ConfigTask,
+        set: &ConfigSet,
+        spec: &NodeSpec,
+    ) -> Result<KongSnapshot, Failure> {
+        let required_data = set
+            .entries
+            .iter()
+            .filter(|entry| !task.except.contains(&entry.name))
+            .collect();
+        let mut kong = self.gateway.configuration(&required_data).await?;
+        kong.mark_secret(&spec.secrets);
+        kong.rows.retain(|row| !task.except.contains(&row.plugin));
+        Ok(kong)
     }
 
     /// The ids of the entities that differ only in fields which their plugin has just gained. That
@@ -425,6 +415,94 @@ impl ConfigWorker {
         }
         Ok(refused)
     }
+}
+
+/// Tells which of Kong's entities this round may overwrite.
+struct WritePermission<'a> {
+    task: &'a ConfigTask,
+    /// The entities that the revision changes.
+    changed_ids: &'a BTreeSet<String>,
+    /// See [`ConfigWorker::find_ids_with_new_fields`].
+    ids_with_new_fields: BTreeSet<String>,
+}
+
+impl WritePermission<'_> {
+    fn covers(&self, id: &str) -> bool {
+        super::may_write(self.task, self.changed_ids, id) || self.ids_with_new_fields.contains(id)
+    }
+}
+
+/// Compares the entries of the set with Kong's entities. Skips the *unusable* entries, such as one
+/// for a route that is gone, and returns their problems by their index in the set.
+fn compare_entries(
+    task: &ConfigTask,
+    set: &ConfigSet,
+    kong: &KongSnapshot,
+) -> (Comparison, BTreeMap<usize, EntryProblem>) {
+    // Fit the entries to the schemas of the running releases.
+    let mut fitted_entries = set.entries.clone();
+    for entry in &mut fitted_entries {
+        entry.fit(&kong.schemas);
+    }
+    let wanted = fitted_entries
+        .iter()
+        .enumerate()
+        .filter(|(_, entry)| !task.except.contains(&entry.name))
+        .collect();
+
+    let first_skippable = 0;
+    let adopt = false;
+    let (mut comparison, unusable) =
+        compare_usable(wanted, first_skippable, &set.owned, kong, adopt);
+    // Adopting an entity writes kctl's tag. After that, a missing tag is no difference.
+    comparison
+        .changes
+        .retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
+    (comparison, unusable)
+}
+
+/// Splits the unusable entries into [`RoundDiff::refused`] and [`RoundDiff::conflicts`]. An entry
+/// counts as refused if this round should have written it, or if Kong has refused it before.
+fn classify_unusable(
+    unusable: BTreeMap<usize, EntryProblem>,
+    set: &ConfigSet,
+    permission: &WritePermission<'_>,
+) -> (BTreeMap<String, Failure>, Vec<String>) {
+    let mut refused = BTreeMap::new();
+    let mut conflicts = Vec::new();
+    for (index, EntryProblem { code, message, .. }) in unusable {
+        let entry = &set.entries[index];
+        let message = format!("{}: {message}", entry.scope.subject(&entry.name));
+        match entry.id.clone() {
+            Some(id) if permission.covers(&id) || permission.task.refused.contains_key(&id) => {
+                refused.insert(id, Failure::new(code, message));
+            }
+            // Not a conflict: Kong deletes a plugin entity together with its route.
+            _ if code == Code::CONFIG_REFERENCE_UNKNOWN => {}
+            _ => conflicts.push(message),
+        }
+    }
+    (refused, conflicts)
+}
+
+/// Finds the earlier refusals that still count, because their entities still differ.
+fn find_lasting_refusals(
+    changes: &[Change],
+    recent_refusals: &BTreeMap<String, Failure>,
+    permission: &WritePermission<'_>,
+) -> BTreeMap<String, Failure> {
+    let mut refused = BTreeMap::new();
+    for Change { id, .. } in changes {
+        let recent_refusal = if permission.covers(id) {
+            recent_refusals.get(id)
+        } else {
+            None
+        };
+        if let Some(why) = recent_refusal.or(permission.task.refused.get(id)) {
+            refused.insert(id.clone(), why.clone());
+        }
+    }
+    refused
 }
 
 /// Reports the writes that healed drift: Kong accepted them, and the revision did not ask for them.
@@ -558,6 +636,25 @@ fn scrub_rejection(
     Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {message}"))
 }
 
+/// Like [`scrub_rejection`], for the entry `id` in an edit of the declarative file.
+fn scrub_file_rejection(
+    secrets: &BTreeMap<String, Secrets>,
+    edit: &Edit,
+    id: &str,
+    why: &Failure,
+) -> Failure {
+    let entry = edit
+        .put
+        .iter()
+        .find(|entry| entry.id.as_deref() == Some(id));
+    let body = entry.map(|entry| json!({ "name": entry.name, "config": entry.config }));
+    let subject = entry
+        .map(|entry| entry.scope.subject(&entry.name))
+        .unwrap_or_default();
+    scrub_rejection(secrets, &subject, &body.unwrap_or_default(), why)
+}
+
+/// How messages name the configuration: by its plugin and what it is attached to.
 fn subject(change: &Change) -> String {
     change.names.subject(&change.plugin)
 }

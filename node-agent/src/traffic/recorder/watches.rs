@@ -1,0 +1,183 @@
+//! Starts, updates and ends the *watches* of the traffic [`Recorder`].
+//!
+//! A watch counts requests and errors from the moment when Kong was proven to run a new release. It
+//! also has the result of the release's *probes*: test requests that the agent sends itself. The
+//! leader asks for a watch in the spec, and judges the release by it.
+//!
+//! A watch belongs to one *grant*, the permission to change the plugin. A new grant gets a new one.
+#![deny(clippy::disallowed_methods)]
+
+use std::collections::BTreeMap;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::probe::Probe;
+use kctl_shared::spec::{Grant, KongState, NodeSpec, ReleaseRef};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::Counts;
+use kctl_shared::traffic::{WATCH_MS, Watch};
+
+use super::Recorder;
+use crate::reconcile::{DrainState, NodeObservation};
+use crate::traffic::tally::Tally;
+
+/// A watch in progress.
+#[derive(Debug)]
+pub(super) struct ActiveWatch {
+    /// What the leader gets. [`Self::report`] adds the time and the errors.
+    pub watch: Watch,
+    pub started_at: Timestamp,
+    /// The node has had traffic, so it does not count as idle any more.
+    pub expects_traffic: bool,
+    /// The probes still have to be sent, as soon as Kong has its database.
+    pub are_probes_due: bool,
+    pub errors: Tally,
+}
+
+impl ActiveWatch {
+    /// The watch as the leader gets it. `is_busy` tells whether the node has traffic now.
+    pub fn report(&self, is_busy: bool, now: Timestamp) -> Watch {
+        let watched_ms = if is_busy || self.expects_traffic {
+            Some(now.0.abs_diff(self.started_at.0).min(WATCH_MS))
+        } else {
+            // This tells the leader that the node is idle.
+            None
+        };
+        Watch {
+            watched_ms,
+            errors: self.errors.list(),
+            ..self.watch.clone()
+        }
+    }
+}
+
+impl Recorder {
+    /// Starts and ends watches as the spec asks. Returns those whose probes are to be sent now.
+    pub(super) fn update_watches<'a>(
+        &mut self,
+        spec: Option<&'a NodeSpec>,
+        observed: &NodeObservation,
+        now: Timestamp,
+    ) -> Vec<(&'a PluginName, &'a [Probe])> {
+        let kong = &observed.kong;
+        let due_watches = spec
+            .map(|spec| find_due_watches(spec, &observed.proven.listed))
+            .unwrap_or_default();
+
+        // End the watches that the spec has dropped, or asks for under another grant.
+        self.watches.retain(|plugin, active| {
+            due_watches
+                .get(plugin)
+                .is_some_and(|(grant, _)| *grant == active.watch.grant)
+        });
+
+        let mut probes_to_send = Vec::new();
+        for (plugin, (grant, probes)) in due_watches {
+            if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
+                self.watches
+                    .insert(plugin.clone(), self.start_watch(plugin, grant, now));
+            }
+            if !self.lacks_database
+                && let Some(active) = self.watches.get_mut(plugin)
+                && active.are_probes_due
+            {
+                // Probes stay due until their answers are recorded.
+                active.are_probes_due = !probes.is_empty();
+                probes_to_send.push((plugin, probes));
+            }
+        }
+
+        for (plugin, active) in &mut self.watches {
+            // Note whether one of Kong's entities has used the plugin during the watch.
+            active.watch.configured |= kong
+                .enabled_in_cluster
+                .iter()
+                .any(|used| used.contains(plugin.as_str()));
+            // A drained node gets no requests, so the time of its watch does not run yet.
+            if observed.drain_state != DrainState::In {
+                active.started_at = now;
+            }
+        }
+        probes_to_send
+    }
+
+    fn start_watch(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
+        // The release has served requests while the agent proved it, so keep its errors so far.
+        let mut errors = self.errors.clone();
+        let release = self.workers.current_releases.get(plugin.as_str());
+        let is_new_release = self.newly_loaded.contains(plugin) && release.is_some();
+        errors.retain(|error| is_new_release && error.release.as_ref() == release);
+
+        let watch = Watch {
+            grant,
+            requests: self.is_counted.then_some(0),
+            ..Watch::default()
+        };
+        // A node whose requests cannot be counted is not known to be idle.
+        let expects_traffic =
+            self.was_busy_before_drain || self.was_busy_before_reload || !self.is_counted;
+        ActiveWatch {
+            watch,
+            started_at: now,
+            expects_traffic,
+            are_probes_due: true,
+            errors,
+        }
+    }
+
+    /// Adds the requests of a sample to every watch.
+    pub(super) fn count_watched_requests(&mut self, requests: u64) {
+        for active in self.watches.values_mut() {
+            if !self.lacks_database {
+                *active.watch.requests.get_or_insert(0) += requests;
+            }
+            active.expects_traffic |= requests > 0;
+        }
+    }
+
+    /// Subtracts the agent's own probes. It is unknown which of the answers were theirs, so their
+    /// number is subtracted from each class of status.
+    pub(super) fn without_probes(&mut self, counts: Counts) -> Counts {
+        let probes = self.uncounted_probes.min(counts.requests);
+        self.uncounted_probes -= probes;
+        let probe_counts = Counts {
+            requests: probes,
+            successes: probes,
+            client_errors: probes,
+            server_errors: probes,
+            ..Counts::default()
+        };
+        counts.zip(probe_counts, u64::saturating_sub)
+    }
+
+    /// Stores the outcome of the probes in the plugin's watch.
+    pub fn record_probe_answers(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
+        self.uncounted_probes = 0;
+        let Some(active) = self.watches.get_mut(plugin) else {
+            return;
+        };
+        // The probes stay due, and are sent again after the outage.
+        if self.lacks_database {
+            return;
+        }
+        active.are_probes_due = false;
+        active.watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
+        active.watch.probe_failure = answers.into_iter().find_map(Result::err);
+    }
+}
+
+/// The plugins to watch whose new release is among `listed`, with their grants and probes.
+pub(super) fn find_due_watches<'a>(
+    spec: &'a NodeSpec,
+    listed: &BTreeMap<PluginName, ReleaseRef>,
+) -> BTreeMap<&'a PluginName, (Grant, &'a [Probe])> {
+    spec.watch
+        .iter()
+        .filter_map(|(plugin, probes)| {
+            let plugin_spec = spec.plugins.get(plugin)?;
+            let is_listed = listed
+                .get(plugin)?
+                .is_same_as(plugin_spec.enabled.as_ref()?);
+            is_listed.then_some((plugin, (plugin_spec.grant, probes.as_slice())))
+        })
+        .collect()
+}

@@ -185,7 +185,7 @@ impl Node {
             .map_or(0, BTreeSet::len)
     }
 
-    /// The link to the first plugin in a new link directory.
+    /// Creates the link directory `gen/<number>`, and returns its link to the first plugin.
     fn link_plugin(
         &self,
         number: u64,
@@ -247,6 +247,7 @@ async fn methods_in_the_agents_own_directory_place_and_remove() {
         if let Method::Luarocks { .. } = method {
             // The plugin is in share/lua/5.1/kong/plugins/NAME of its tree.
             let root = real_dir.ancestors().nth(6).unwrap();
+            // LuaRocks lists it in lower case, and with a revision after the version.
             assert!(
                 run_luarocks(root, &["list", "--porcelain"])
                     .contains("kong-plugin-hello_world\t1.2.3.rc1-1\t")
@@ -351,8 +352,11 @@ async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
     let sources = node.path("sources");
     fs::create_dir_all(&sources).unwrap();
     fs::write(sources.join("extra.lua"), "return 3").unwrap();
-    let spec = "package = \"extras\"\nversion = \"1.0-1\"\nsource = { url = \"file://x\" }\n\
-                build = { type = \"builtin\", modules = { [\"kong.plugins.hello.extra\"] = \"extra.lua\" } }\n";
+    let spec = "package = \"extras\"\n\
+         version = \"1.0-1\"\n\
+         source = { url = \"file://x\" }\n\
+         build = { type = \"builtin\", modules = { [\"kong.plugins.hello.extra\"] = \
+         \"extra.lua\" } }\n";
     fs::write(sources.join("extras-1.0-1.rockspec"), spec).unwrap();
     install_foreign_rock(&root, &sources);
     let before = list_files(&root);
@@ -395,7 +399,7 @@ async fn interrupted_removals_and_installations_are_finished() {
     node.remove(&package, &method).await.unwrap();
     assert!(!plugin_dir.exists());
 
-    // The same for an installation.
+    // An installation lacks a file and LuaRocks's records. Deploying again completes it.
     node.stage(&package, &method).await.unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
     fs::remove_file(plugin_dir.join("schema.lua")).unwrap();
@@ -464,7 +468,9 @@ impl CrashingLuarocks {
             let dir = dir.display();
             let program = program.display();
             let script = format!(
-                "#!/bin/sh\nHOOK_DIR={dir} exec lua -e 'dofile(\"{dir}/crash_hook.lua\")' {program} \"$@\"\n"
+                "#!/bin/sh\n\
+                 HOOK_DIR={dir} exec lua -e 'dofile(\"{dir}/crash_hook.lua\")' {program} \
+                 \"$@\"\n"
             );
             let path = node.path("bin").join(bin);
             fs::write(&path, script).unwrap();
@@ -476,8 +482,11 @@ impl CrashingLuarocks {
         let sources = node.path("sources");
         fs::create_dir_all(&sources).unwrap();
         fs::write(sources.join("other.lua"), "return 3").unwrap();
-        let spec = "package = \"other\"\nversion = \"1.0-1\"\nsource = { url = \"file://x\" }\n\
-                    build = { type = \"builtin\", modules = { [\"kong.plugins.other.handler\"] = \"other.lua\" } }\n";
+        let spec = "package = \"other\"\n\
+             version = \"1.0-1\"\n\
+             source = { url = \"file://x\" }\n\
+             build = { type = \"builtin\", modules = { [\"kong.plugins.other.handler\"] = \
+             \"other.lua\" } }\n";
         fs::write(sources.join("other-1.0-1.rockspec"), spec).unwrap();
         install_foreign_rock(&tree, &sources);
         let foreign_files = list_files(&tree);
@@ -592,6 +601,7 @@ async fn crash_before_each_change(change: Change) {
 
         // Without a crash, the number is past LuaRocks's last change.
         if first_try.is_ok() {
+            // A much lower number would mean that the hook does not work.
             assert!(
                 change_number > 5,
                 "LuaRocks does more than {change_number} things"
@@ -628,6 +638,7 @@ async fn nodes_of_one_machine_may_share_a_tree() {
         node.stage(&package, &method).await.unwrap();
         node.deploy(&[(&package, &method)]).await.unwrap();
     }
+
     one.remove(&package, &method).await.unwrap();
     assert_eq!(
         list_files(&plugin_dir).len(),
@@ -651,6 +662,8 @@ async fn the_same_release_can_change_its_method() {
         node.deploy(&[(&package, method)]).await.unwrap();
     }
     assert_eq!(node.count_placements(&package), 3);
+
+    // The tree keeps the files until both of its placements are removed.
     node.remove(&package, &from_rock).await.unwrap();
     assert_eq!(
         list_files(&plugin_dir).len(),
@@ -745,7 +758,7 @@ async fn files_placed_by_hand_are_compared_linked_and_never_changed() {
 }
 
 #[tokio::test]
-async fn releases_placed_before_methods_existed_belong_to_the_store() {
+async fn a_slot_from_a_kctl_without_install_methods_counts_as_method_store() {
     let node = Node::new();
     let package = package("hello", "1.0.0");
     let slot = node
@@ -794,6 +807,8 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
         node.stage(&package, method).await.unwrap();
         node.deploy(&[(&package, method)]).await.unwrap();
         assert!(node.is_intact(&package, method), "{method}");
+
+        // Both kinds of link directory have the module. Each directory needs its own number.
         let list = [(&package, method)];
         for (number, links) in [
             (10 + number, LinkTargets::Staged),
@@ -810,10 +825,12 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
                 "{method}"
             );
         }
+
         node.remove(&package, method).await.unwrap();
         assert_eq!(node.count_placements(&package), 0);
         assert!(!root.join("share/lua/5.1/resty").exists(), "{method}");
     }
+    // The method `path` leaves the user's files in place.
     assert_eq!(
         fs::read_to_string(by_hand.join("resty/foo.lua")).unwrap(),
         "return 1"
@@ -843,6 +860,7 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
         node.stage(package, &store).await.unwrap();
     }
 
+    // `one` and `two` have the same content in their module.
     let link_dir = node
         .packages
         .create_link_dir(
@@ -858,6 +876,7 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
             .links_exactly(&link_dir, &wanted(&[(&one, &store), (&two, &store)]))
     );
 
+    // `three` has other content.
     let failure = node
         .packages
         .create_link_dir(

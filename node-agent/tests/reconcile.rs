@@ -6,6 +6,9 @@
 //! - Safety: no action is ever dangerous, whatever has happened to the node.
 //! - Convergence: once nothing is in the way any more, the node matches its spec.
 //!
+//! A *grant* is the control plane's permission to change a plugin. A *preflight* tests a list of
+//! plugins in a scratch Kong. The *proven* list is the last one that Kong was seen to run.
+//!
 //! Each seed gives one history. A failure prints its seed, and `KCTL_SEED=N` runs only that one.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
@@ -85,6 +88,7 @@ impl Node {
         let names = |list: &[&str]| list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
         let policy = AgentPolicy {
             reload_interval_ms: RELOAD_INTERVAL_MS,
+            // Every second node has hooks for its load balancer.
             drains: seed % 2 == 1,
             ..AgentPolicy::default()
         };
@@ -131,14 +135,16 @@ impl Node {
             ..PluginSpec::default()
         };
         match self.rng.random_range(0..4) {
-            // The spec asks for a preflight (0), to enable the release (1), only for its files (2),
-            // or for a removal.
+            // The spec asks for a preflight of the release.
             0 => {
                 spec.preflight = Some(wanted.clone());
                 spec.boot = self.rng.random_bool(0.5);
             }
+            // It enables the release.
             1 => spec.enabled = Some(wanted.clone()),
+            // It asks only for the release's files.
             2 => {}
+            // It removes the plugin.
             _ => {
                 self.spec.plugins.insert(plugin(name), spec);
                 return;
@@ -162,6 +168,7 @@ impl Node {
             5 => self.drop_plugins_from_conf(),
             6 => self.damage_files(),
             8 => self.change_plugins_in_use(),
+            // A person puts the node on hold, or ends its hold.
             _ if self.rng.random_bool(0.3) => {
                 self.spec.hold = match self.spec.hold {
                     Some(_) => None,
@@ -519,6 +526,7 @@ impl Node {
         }
     }
 
+    /// Applies a reload to the model. A failed one fails in one of four random ways.
     fn reload(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
@@ -559,6 +567,7 @@ impl Node {
                 self.observed.rollback_due = true;
                 self.attempts.give_up(plugins, &injected_failure());
             }
+            // The change has to wait.
             _ => self.retry_all_later(plugins),
         }
     }
@@ -647,6 +656,8 @@ impl Node {
         );
     }
 
+    /// Runs a random history in which most steps are actions of the agent, and lets the node
+    /// settle.
     fn run_history(&mut self) {
         for _ in 0..self.rng.random_range(1..60) {
             match self.rng.random_range(0..10) {
@@ -677,7 +688,8 @@ fn actions_are_always_safe_and_every_node_matches_its_spec_in_the_end() {
         let history = std::panic::catch_unwind(|| Node::new(seed).run_history());
         if let Err(cause) = history {
             eprintln!(
-                "KCTL_SEED={seed} cargo test -p kctl-node-agent --test reconcile shows this history alone"
+                "KCTL_SEED={seed} cargo test -p kctl-node-agent --test reconcile shows this \
+                 history alone"
             );
             std::panic::resume_unwind(cause);
         }
@@ -688,6 +700,7 @@ fn actions_are_always_safe_and_every_node_matches_its_spec_in_the_end() {
 /// alone.
 #[test]
 fn missing_plugins_in_use_are_always_listed_together() {
+    // Two plugins are in use and enabled in the spec, but not in kong.conf.
     let mut node = Node::new(0);
     let names = [plugin("alpha"), plugin("beta")];
     for name in &names {
@@ -704,11 +717,13 @@ fn missing_plugins_in_use_are_always_listed_together() {
     }
     node.observed.kong.enabled_in_cluster = Some(names.iter().map(ToString::to_string).collect());
 
+    // Their shared reload fails, which is not final yet.
     let plugins = run_until_reload(&mut node, &names);
     assert!(
         !node.attempts.give_up(&plugins, &injected_failure()),
         "each is to be tried by itself"
     );
+
     // If one of them is waiting for a retry, the other neither waits for it nor goes without it.
     let (alpha, grant) = plugins.iter().next().unwrap();
     node.attempts.retry_later(
@@ -718,6 +733,8 @@ fn missing_plugins_in_use_are_always_listed_together() {
         node.now.plus_ms(10 * RELOAD_INTERVAL_MS),
     );
     let retried_plugins = run_until_reload(&mut node, &names);
+
+    // The second failure is final for both.
     assert!(
         node.attempts.give_up(&retried_plugins, &injected_failure()),
         "they cannot be parted any further"
@@ -791,6 +808,7 @@ fn pass_preflight(node: &mut Node, names: &[&str]) {
     node.execute(action, Outcome::Success);
 }
 
+/// Changes the spec so that it enables the releases whose preflight it has asked for.
 fn enable(node: &mut Node, names: &[&str]) {
     for name in names {
         let grant = node.new_grant();

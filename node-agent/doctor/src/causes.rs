@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
 
-use super::{Finding, Repair, Severity};
+use super::{Finding, LUA_READ_ERROR, Repair, Severity};
 
 /// Codes in the order in which Kong itself would hit the problems: executable, configuration file,
 /// environment, disk, database, plugins in use, plugin files, loading them, processes, their
@@ -141,8 +141,9 @@ const SYMPTOMS: &[Code] = &[
 /// The steps at which a change of kong.conf can be stuck.
 const STUCK_CHANGE: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED];
 
-/// Whether `cause` explains `effect`. If both have a subject and the cause is about a plugin, the
-/// subjects must match.
+/// Whether `cause` explains `effect`. This is a table with one arm for each kind of cause, roughly
+/// in the order of [`LAYERS`]. The *subject* of a finding is the plugin, key or file that it is
+/// about. A cause that concerns one plugin explains only the errors of that plugin.
 fn explains(cause: &Finding, effect: &Finding) -> bool {
     let code = &effect.code;
     let is_symptom = SYMPTOMS.contains(code);
@@ -152,11 +153,13 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
     let has_same_subject =
         cause.subject.is_none() || effect.subject.is_none() || cause.subject == effect.subject;
 
+    // Whatever the cause is, its corrected Lua path may lead to the files.
     if *code == Code::PLUGIN_ELSEWHERE && repairs_lua_path(cause) {
         return true;
     }
 
     match &cause.code {
+        // A single value in kong.conf is wrong.
         Code::CONF_VALUE_CUT => match code {
             // The cause has a repair only if the database rejects the value that Kong reads.
             Code::DATABASE_UNREACHABLE => cause.repair.is_some(),
@@ -168,8 +171,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         },
         Code::LUA_PATH_MISWRITTEN => match code {
             Code::PLUGIN_ELSEWHERE => true,
-            Code::CONF_REFUSED => quotes_kong(effect, "cannot read"),
-            _ => is_load_error && quotes_kong(effect, "cannot read"),
+            Code::CONF_REFUSED => quotes_kong(effect, LUA_READ_ERROR),
+            _ => is_load_error && quotes_kong(effect, LUA_READ_ERROR),
         },
         Code::PLUGIN_SERVER_MISSING => match code {
             Code::NO_HANDLER | Code::NO_SCHEMA => true,
@@ -181,6 +184,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
                         || quotes_kong(effect, "plugin info"))
             }
         },
+
+        // Kong cannot prepare any configuration.
         cause_code if EXECUTABLE.contains(cause_code) => *code == Code::CONF_REFUSED,
         cause_code if CONF_FILE.contains(cause_code) => {
             is_symptom || matches!(code, Code::NOT_PREPARED | Code::CONF_REFUSED)
@@ -192,6 +197,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
                     Code::NOT_PREPARED | Code::CONF_REFUSED | Code::PREPARED_NOT_RELOADED
                 )
         }
+
+        // Kong reads other settings than the user meant.
         Code::WRONG_CONF => {
             is_symptom
                 || is_load_error
@@ -221,6 +228,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
                 || matches!(code, Code::IN_USE_NOT_ENABLED | Code::CONF_NOT_IN_EFFECT)
                 || (is_load_error && mentions_subject(cause, effect))
         }
+
+        // Kong rejects its settings, or lacks its database.
         Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => {
             is_symptom
                 || is_stuck_change
@@ -229,11 +238,15 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         cause_code if DATABASE.contains(cause_code) => {
             is_symptom || is_stuck_change || *code == Code::ADMIN_API_BROKEN
         }
+
+        // Leftovers of a former Kong keep a new one from starting.
         Code::ORPHAN_WORKERS => matches!(
             code,
             Code::KONG_DOWN | Code::STALE_PID_FILE | Code::NGINX_DIRECTIVE_INVALID
         ),
         Code::STALE_PID_FILE => *code == Code::KONG_DOWN,
+
+        // Kong gets no files for a plugin, or the wrong ones.
         Code::FILES_UNREADABLE | Code::LINK_DANGLING | Code::FILES_CHANGED => {
             is_symptom || (has_same_subject && is_load_error)
         }
@@ -243,6 +256,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             cause.subject.is_some()
                 && (is_symptom || (cause.subject == effect.subject && is_load_error))
         }
+
+        // The list of plugins does not load.
         Code::MIGRATIONS_PENDING | Code::DECLARATIVE_CONFIG_INVALID => is_symptom,
         Code::IN_USE_NOT_ENABLED => match code {
             Code::DECLARATIVE_CONFIG_INVALID => true,
@@ -254,6 +269,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             Code::ADMIN_API_BROKEN => *cause_code != Code::ADMIN_API_BROKEN,
             _ => is_symptom || is_stuck_change,
         },
+
+        // The running Kong has not taken a change.
         Code::CONF_NOT_PREPARED => matches!(
             code,
             Code::IN_USE_NOT_ENABLED | Code::PREPARED_NOT_RELOADED | Code::CONF_NOT_IN_EFFECT
@@ -295,6 +312,7 @@ fn repairs_lua_path(finding: &Finding) -> bool {
         .any(|text| text.starts_with("lua_package_path"))
 }
 
+/// The position of `code` in [`LAYERS`]. Codes without a layer come last.
 fn layer(code: &Code) -> usize {
     LAYERS
         .iter()
@@ -309,6 +327,8 @@ pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
             .cmp(&layer(&b.code))
             .then_with(|| a.subject.cmp(&b.subject))
     });
+
+    // Several checks may have found the same problem. Keep the first finding.
     let mut seen = BTreeSet::new();
     findings.retain(|finding| {
         seen.insert((
@@ -318,8 +338,18 @@ pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
         ))
     });
 
-    // Start at the end: a finding that its consequences turn into an error turns its own cause into
-    // one too.
+    link_to_causes(&mut findings);
+    drop_needless_repairs(&mut findings);
+    drop_blocked_repairs(&mut findings);
+    // The sort is stable, so the order of the layers stays within each group.
+    findings.sort_by_key(|finding| (finding.severity, finding.follows.is_some()));
+    findings
+}
+
+/// Links each finding to the first earlier one that explains it. The cause of an error becomes an
+/// error too.
+fn link_to_causes(findings: &mut [Finding]) {
+    // Go backwards, so that the severity travels along a whole chain of causes.
     for effect in (0..findings.len()).rev() {
         // Only an earlier finding can be a cause, so there are no cycles.
         let Some(cause) = (0..effect).find(|cause| explains(&findings[*cause], &findings[effect]))
@@ -335,11 +365,6 @@ pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
             findings[cause].severity = Severity::Error;
         }
     }
-
-    drop_needless_repairs(&mut findings);
-    drop_blocked_repairs(&mut findings);
-    findings.sort_by_key(|finding| (finding.severity, finding.follows.is_some()));
-    findings
 }
 
 /// Drops the repairs of consequences whose cause has a repair. For example, it would be wrong to
@@ -355,6 +380,7 @@ fn drop_needless_repairs(findings: &mut [Finding]) {
         .filter(|finding| finding.can_fix && !finding.asks)
         .map(|finding| finding.code.clone())
         .collect();
+
     for finding in findings.iter_mut() {
         let Some(cause) = finding
             .follows
@@ -363,11 +389,11 @@ fn drop_needless_repairs(findings: &mut [Finding]) {
         else {
             continue;
         };
-        if finding
+        let does_more_than_load = finding
             .repair
             .as_ref()
-            .is_some_and(|repair| *repair != Repair::Load)
-        {
+            .is_some_and(|repair| *repair != Repair::Load);
+        if does_more_than_load {
             finding.drop_repair();
         } else if automatic_codes.contains(cause) {
             // The cause's repair loads kong.conf anyway, so that needs no confirmation.
@@ -378,16 +404,9 @@ fn drop_needless_repairs(findings: &mut [Finding]) {
 
 /// Drops the repairs that load kong.conf, if an error that stays would make Kong reject it.
 fn drop_blocked_repairs(findings: &mut [Finding]) {
-    // Migrations run only with `--migrations`, so they count as an error that stays.
-    let is_blocker = |finding: &&Finding| {
-        finding.severity == Severity::Error
-            && (!finding.can_fix || finding.repair == Some(Repair::Migrate))
-            && finding.follows.is_none()
-            && prevents_loading(&finding.code)
-    };
     let Some(blocker) = findings
         .iter()
-        .find(is_blocker)
+        .find(|finding| blocks_repairs(finding))
         .map(|finding| finding.code.clone())
     else {
         return;
@@ -405,8 +424,17 @@ fn drop_blocked_repairs(findings: &mut [Finding]) {
     }
 }
 
+/// Whether the finding is a root cause that `--fix` leaves, and that keeps Kong from loading.
+fn blocks_repairs(finding: &Finding) -> bool {
+    let is_root_cause = finding.severity == Severity::Error && finding.follows.is_none();
+    // Migrations run only with `--migrations`, so they count as an error that stays.
+    let stays = !finding.can_fix || finding.repair == Some(Repair::Migrate);
+    is_root_cause && stays && prevents_loading(&finding.code)
+}
+
 /// Whether an error with this code keeps Kong from loading any list of plugins.
 fn prevents_loading(code: &Code) -> bool {
+    // The layers before `WRONG_CONF` are the executable, the prefix, and kong.conf as a whole.
     layer(code) < layer(&Code::WRONG_CONF)
         || DATABASE.contains(code)
         || LOAD_ERRORS.contains(code)

@@ -27,6 +27,7 @@ use crate::origin::{Origin, origin};
 /// Time limit for one of Kong's commands.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The Kong that was found.
 #[derive(Clone, Debug, Serialize)]
 pub struct Installation {
     pub bin: PathBuf,
@@ -67,6 +68,7 @@ impl StartCommand {
         })
     }
 
+    /// The first of the unit's commands that starts Kong. `KONG_PREFIX` may supply its prefix.
     fn of(unit: &Unit) -> Option<Self> {
         let start = unit
             .commands()
@@ -96,6 +98,7 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
     let tree = known_prefix.as_deref().and_then(ProcessTree::of);
     let unit = find_unit(known_prefix.as_deref(), tree.as_ref());
 
+    // Find the start command: in the unit, or else in the title of a process above the master.
     let parent_commands = tree
         .iter()
         .flat_map(|tree| process::ancestor_commands(tree.master.pid));
@@ -134,6 +137,8 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
         surroundings: Default::default(),
     };
 
+    // A start command without `--conf` reads the default file. Without any command, that is a
+    // guess.
     if named_conf.is_none() && start.is_none() {
         location.conf = guess_conf(&location, tree.is_some()).await?;
     }
@@ -184,6 +189,7 @@ fn ensure_files_exist(location: &KongLocation) -> Result<(), Fault> {
 /// Checks a kong.conf that only the title of a process names. Kong's user chooses these titles, and
 /// must not make root edit just any file.
 fn check_title(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
+    // The file is trusted if Kong's user owns it anyway, or if it is clearly a kong.conf.
     let is_doubtful = |file: ConfFile| file.owner.0 != tree.rights.user && !file.is_clearly_kongs();
     if tree.rights.drops_root()
         && ConfFile::read(conf, Dialect::default().grammar).is_ok_and(is_doubtful)
@@ -213,8 +219,8 @@ fn prefix_of(conf: &Path) -> Option<PathBuf> {
 
 /// The unit of the running Kong, else the one of Kong's package.
 fn find_unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<Unit> {
-    // A Kong from a shell is in the unit of that shell, such as ssh.service, which must not get the
-    // boot gate.
+    // A Kong that was started from a shell is in that shell's unit, such as ssh.service. Ignore
+    // such a unit: the setup would add kctl's command for Kong's start to it.
     let running = tree.and_then(|tree| {
         let master = tree.master.pid;
         Unit::of_process(master)
@@ -238,13 +244,13 @@ fn find_executable(
     options: &KongSection,
     unit_start: Option<&StartCommand>,
 ) -> Result<PathBuf, Fault> {
-    let unit_start = unit_start
+    let unit_bin = unit_start
         .map(|start| start.bin.clone())
         .filter(|bin| bin.is_absolute());
     let why = match options
         .bin
         .clone()
-        .or(unit_start)
+        .or(unit_bin)
         .or_else(|| locate::bin().ok())
     {
         Some(bin) if bin.is_file() => return Ok(bin),

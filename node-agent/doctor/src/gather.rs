@@ -1,6 +1,9 @@
 //! Collects facts about a node from files, processes, APIs and scratch Kongs. Changes nothing that
 //! runs and decides nothing.
 //!
+//! In this module, `file` is kong.conf, `env` is the configuration that `kong prepare` has rendered
+//! from it (`.kong_env`), and `tree` is Kong's master with its workers. Each may be missing.
+//!
 //! Every probe has a time limit, so gathering always ends. Facts that could not be checked are
 //! marked as such.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -143,7 +146,9 @@ fn read_logs(
     };
     logs.extend(location.surroundings.stderr_copy.clone());
     facts.log = log::read(&logs);
-    if let (Some(env), Some(tree)) = (env, tree) {
+    if let Some(env) = env
+        && let Some(tree) = tree
+    {
         facts.lua_errors = lua_errors::read(&logs, env, tree);
         facts.crashes = lua_errors::read_crashes(&logs, tree.master.pid);
     }
@@ -179,7 +184,7 @@ fn describe_conf(
                 .conf
                 .to_map()
                 .remove("lua_package_path")
-                .filter(|p| !p.is_empty());
+                .filter(|path| !path.is_empty());
             (
                 lines::scan(&settings.written),
                 written.unwrap_or_else(|| style.lua_path.into()),
@@ -232,9 +237,11 @@ fn find_better_matches(
     }
 
     let siblings = path.parent().map(sorted_entries).unwrap_or_default();
-    let siblings = siblings
-        .into_iter()
-        .filter(|p| p.extension().is_some_and(|e| e == "conf"));
+    let siblings = siblings.into_iter().filter(|sibling| {
+        sibling
+            .extension()
+            .is_some_and(|extension| extension == "conf")
+    });
     let mut candidates: Vec<PathBuf> = siblings.chain(locate::default_conf_paths()).collect();
     candidates.sort();
     candidates.dedup();
@@ -244,18 +251,26 @@ fn find_better_matches(
             return false;
         };
         let other_values = file.conf.to_map();
-        let explains_a_key = contradicted_keys.iter().any(|key| {
-            other_values.get(key).map(|value| normalize_switch(value))
-                == env.get(key).map(normalize_switch)
-        });
+        let is_other_file = std::fs::canonicalize(other).ok() != real_path;
         // Kong cannot have been prepared from a file that was written later.
-        std::fs::canonicalize(other).ok() != real_path
-            && file.modified <= env.modified
-            && other_values.get("prefix").map(String::as_str) == env.get("prefix")
-            && find_contradicted_keys(&other_values, env).is_empty()
-            && explains_a_key
+        let is_old_enough = file.modified <= env.modified;
+        is_other_file && is_old_enough && explains_prepared(&other_values, &contradicted_keys, env)
     });
     candidates
+}
+
+/// Whether a file with these `values` agrees with the prepared configuration, and also sets one of
+/// the `contradicted_keys` to its prepared value.
+fn explains_prepared(
+    values: &BTreeMap<String, String>,
+    contradicted_keys: &BTreeSet<String>,
+    env: &KongEnv,
+) -> bool {
+    let has_same_prefix = values.get("prefix").map(String::as_str) == env.get("prefix");
+    let explains_a_key = contradicted_keys.iter().any(|key| {
+        values.get(key).map(|value| normalize_switch(value)) == env.get(key).map(normalize_switch)
+    });
+    has_same_prefix && find_contradicted_keys(values, env).is_empty() && explains_a_key
 }
 
 /// Finds the keys of a file whose `values` differ from the prepared ones.
@@ -273,24 +288,24 @@ fn find_contradicted_keys(values: &BTreeMap<String, String>, env: &KongEnv) -> B
 
 fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
     let leaked = kong_env::extra_lua_path_entries(&facts.prefix, env.lua_path());
-    let master_user = facts.processes.user;
-    let is_down = facts.processes.state == State::Down;
     PreparedConf {
         names: env.plugins().unwrap_or_default(),
         lua_path: env.lua_path().to_owned(),
         owner: env.owner.0,
-        readable: is_down
-            || master_user == 0
-            || master_user == env.owner.0
-            || facts.dialect.prepared_file.is_none()
-            || plugins::has_permission(
-                master_user,
-                READ,
-                &KongEnv::path(&facts.prefix, &facts.dialect),
-            ),
+        readable: can_master_read(env, facts),
         leaked_lua_path: leaked,
         render_error: None,
     }
+}
+
+/// Whether Kong's master can read `.kong_env`. True if there is no master or no such file.
+fn can_master_read(env: &KongEnv, facts: &Facts) -> bool {
+    if facts.processes.state == State::Down || facts.dialect.prepared_file.is_none() {
+        return true;
+    }
+    let user = facts.processes.user;
+    let path = KongEnv::path(&facts.prefix, &facts.dialect);
+    user == 0 || user == env.owner.0 || plugins::has_permission(user, READ, &path)
 }
 
 fn describe_processes(
@@ -312,6 +327,7 @@ fn describe_processes(
             ..Processes::default()
         };
     };
+
     let now = process::ticks_now();
     let age = |started: u64| now.saturating_sub(started) / process::ticks_per_second();
     let prepared_at = env.map(|env| process::ticks_of(env.modified));

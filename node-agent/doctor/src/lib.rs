@@ -2,9 +2,10 @@
 //! plane and no agent.
 //!
 //! ```text
-//! gather (shell: files, processes, APIs, scratch Kongs) ──▶ Facts ──▶ diagnose (pure) ──▶ findings ──▶ repair (shell)
+//! gather ──▶ Facts ──▶ diagnose ──▶ findings ──▶ repair
 //! ```
 //!
+//! [`gather`] reads files, processes and APIs, and runs scratch Kongs. [`diagnose`] is pure.
 //! `checks/` has one file for each family of checks. [`causes`] links consequences to their cause.
 //! [`discovery`] uses the same facts to find the Kong of a machine that is being set up.
 
@@ -30,6 +31,9 @@ use serde::Serialize;
 use facts::ConfSource;
 pub use facts::Facts;
 pub use passed::list_passed_checks;
+
+/// Part of Lua's own error for a module that it finds but cannot read, such as a folder.
+const LUA_READ_ERROR: &str = "cannot read";
 
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -154,6 +158,7 @@ impl Finding {
         Self::error(failure.code.clone(), &failure.message)
     }
 
+    /// Names the plugin, key or file that the finding is about.
     #[must_use]
     pub fn about(mut self, subject: impl Into<String>) -> Self {
         self.subject = Some(subject.into());
@@ -183,6 +188,7 @@ impl Finding {
         }
     }
 
+    /// Sets the advice for the user. What `--fix` does is set by [`Self::repair`].
     #[must_use]
     pub fn fix(mut self, command: impl Into<String>) -> Self {
         self.fix = command.into();
@@ -218,10 +224,10 @@ impl Finding {
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut findings = causes::link_and_sort(checks::all(facts));
     if facts.conf_source != ConfSource::File {
-        // No edit of a file changes a variable.
+        // Some settings come from variables, which editing kong.conf cannot change.
         for finding in findings
             .iter_mut()
-            .filter(|f| f.repair.as_ref().is_some_and(Repair::needs_file))
+            .filter(|finding| finding.repair.as_ref().is_some_and(Repair::needs_file))
         {
             finding.drop_repair();
         }
@@ -229,7 +235,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     if facts.dialect.reload_method == ReloadMethod::Restart && facts.is_running() {
         for finding in findings
             .iter_mut()
-            .filter(|f| f.repair.as_ref().is_some_and(Repair::loads))
+            .filter(|finding| finding.repair.as_ref().is_some_and(Repair::loads))
         {
             finding.asks = true;
             finding.details.push(

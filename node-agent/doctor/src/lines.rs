@@ -132,7 +132,8 @@ fn starts_comment(key: &str, before: &str, after: &str) -> bool {
     if !is_secret(key) {
         return before.is_empty() || space_before || space_after;
     }
-    // A password may contain spaces too.
+    // A secret may contain spaces and `#`. So only a `#` with a space after it, in place of the
+    // value, or one with a space before it and more words after it, counts as a comment.
     (before.is_empty() && space_after) || (space_before && after.contains(char::is_whitespace))
 }
 
@@ -181,8 +182,8 @@ mod tests {
 
     #[test]
     fn keys_sections_and_comments_are_distinguished() {
-        let text =
-            b"# c\nplugins = bundled, foo # two\nlua-package-path=a\\\n  b = c\n[x]\nplugins = \"bar\"\n";
+        let text = b"# c\nplugins = bundled, foo # two\n\
+            lua-package-path=a\\\n  b = c\n[x]\nplugins = \"bar\"\n";
         let lines: Vec<_> = scan(text)
             .into_iter()
             .map(|line| {

@@ -100,12 +100,17 @@ mod tests {
 
     const STARTED: &str = "2026/11/21 00:31:50 [notice] 1#0: start worker processes\n\
         2026/11/21 00:31:50 [notice] 1#0: start worker process 2\n";
-    const HUP: &str = "2026/11/21 00:31:53 [notice] 1#0: signal 1 (SIGHUP) received from 7, reconfiguring\n\
-        2026/11/21 00:31:53 [notice] 1#0: reconfiguring\n";
-    const REFUSED: &str = "2026/11/21 00:31:53 [error] 1#0: init_by_lua error: /k/kong/init.lua:743: error building initial plugins: x \
-        plugin is in use but not enabled\nstack traceback:\n\t[C]: in function 'error'\n";
-    const STALE: &str = "2026/11/21 00:31:59 [error] 2#0: *5 [lua] handler.lua:1034: could not rebuild plugins iterator via timer: x plugin \
-        is in use but not enabled, context: ngx.timer\n";
+    const HUP: &str = "2026/11/21 00:31:53 [notice] 1#0: signal 1 (SIGHUP) received from 7, \
+         reconfiguring\n\
+         2026/11/21 00:31:53 [notice] 1#0: reconfiguring\n";
+    const REFUSED: &str = "2026/11/21 00:31:53 [error] 1#0: init_by_lua error: \
+         /k/kong/init.lua:743: error building initial plugins: x plugin is in use but not \
+         enabled\n\
+         stack traceback:\n\
+         \t[C]: in function 'error'\n";
+    const STALE: &str = "2026/11/21 00:31:59 [error] 2#0: *5 [lua] handler.lua:1034: could not \
+         rebuild plugins iterator via timer: x plugin is in use but not enabled, context: \
+         ngx.timer\n";
 
     #[test]
     fn messages_before_the_last_successful_load_are_ignored() {
@@ -158,7 +163,8 @@ mod tests {
 
     #[test]
     fn errors_of_replaced_workers_are_ignored() {
-        let failed = "2026/11/21 00:31:59 [crit] 2#0: *1 [lua] init.lua:987: init_worker(): worker initialization error: boom\n";
+        let failed = "2026/11/21 00:31:59 [crit] 2#0: *1 [lua] init.lua:987: init_worker(): \
+             worker initialization error: boom\n";
         assert!(parse(&format!("{STARTED}{failed}")).worker_init.is_some());
         assert!(
             parse(failed).worker_init.is_some(),

@@ -52,6 +52,7 @@ impl Difference {
     }
 }
 
+/// Compares kong.conf with the prepared configuration. Empty if one of them cannot be read.
 pub fn difference(facts: &Facts) -> Difference {
     let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) else {
         return Difference::default();
@@ -72,6 +73,7 @@ pub fn difference(facts: &Facts) -> Difference {
     }
 }
 
+/// Chooses the most likely explanation for the [`difference`].
 pub fn origin(facts: &Facts) -> Origin {
     let difference = difference(facts);
     let Some(conf) = facts.conf() else {
@@ -89,10 +91,10 @@ pub fn origin(facts: &Facts) -> Origin {
     if keys.is_empty() {
         return Origin::Conf;
     }
-    if keys
+    let are_all_overridden = keys
         .iter()
-        .all(|key| facts.environment.contains_key(&variable(key)))
-    {
+        .all(|key| facts.environment.contains_key(&variable(key)));
+    if are_all_overridden {
         return Origin::Environment;
     }
 
@@ -141,10 +143,10 @@ pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
         Origin::EditedConf => difference.added,
         Origin::Environment => difference.keys().into_iter().collect(),
     };
-    if facts
+    let has_invalid_nginx_setting = facts
         .prepared()
-        .is_some_and(|prepared| prepared.render_error.is_some())
-    {
+        .is_some_and(|prepared| prepared.render_error.is_some());
+    if has_invalid_nginx_setting {
         keys.retain(|key| !key.starts_with("nginx_") || key.ends_with("_processes"));
     }
     keys

@@ -1,5 +1,5 @@
-//! Carries out the repairs of findings, with the agent's own code for editing, preparing, reloading
-//! and proving.
+//! `kctl doctor --fix`: carries out the repairs of findings. It uses the agent's own code to edit
+//! kong.conf, reload Kong and check the result.
 //!
 //! 1. Fix permissions, pid files and processes.
 //! 2. Run migrations, if the user permits that.
@@ -59,7 +59,10 @@ pub async fn repair(
     migrate: bool,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Vec<Failure>, Failure> {
-    let repairs: Vec<&Repair> = findings.iter().filter_map(|f| f.repair.as_ref()).collect();
+    let repairs: Vec<&Repair> = findings
+        .iter()
+        .filter_map(|finding| finding.repair.as_ref())
+        .collect();
     for repair in &repairs {
         apply_direct_repair(repair)?;
     }
@@ -79,6 +82,7 @@ pub async fn repair(
     repairer.kong().check_keeps_template().await?;
     let mut new_text = repairer.edit_conf(&repairs)?;
     progress("the new kong.conf in a scratch Kong");
+    // A corrected line may enable plugins that the node does not have. Leave these out one by one.
     let mut left_out = Vec::new();
     while let Err(failure) = repairer.test_load(&new_text).await {
         if left_out.len() >= MAX_LEFT_OUT {
@@ -121,8 +125,8 @@ fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
     }
 }
 
-/// Gives Kong's user the prefix and the files that Kong has rendered there. Other files may be keys
-/// of root.
+/// Makes Kong's user the owner of the prefix and of the files that Kong has rendered there. Other
+/// files keep their owner, because they may be root's private keys.
 fn give_prefix(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
     let directory = Place::inside(prefix)?;
     directory.check_writable()?;
@@ -283,19 +287,20 @@ impl<'a> Repairer<'a> {
         remove_plugin(&conf, &name, &self.managed_path).ok()
     }
 
+    /// Starts a scratch Kong with the kong.conf `text`, if this version of Kong allows that.
     async fn test_load(&self, text: &[u8]) -> Result<(), Failure> {
         if self.facts.dialect.preflight_support == PreflightSupport::None {
             return Ok(());
         }
-        match boot_scratch_kong(
+        let outcome = boot_scratch_kong(
             self.location,
             &self.cli,
             self.facts,
             &self.environment,
             text,
         )
-        .await
-        {
+        .await;
+        match outcome {
             // `init_worker` may need the database, which a scratch Kong does not have.
             Err(failure)
                 if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.is_used =>
@@ -306,6 +311,7 @@ impl<'a> Repairer<'a> {
         }
     }
 
+    /// Builds the agent's adapter for this node's Kong.
     fn kong(&self) -> Kong {
         let config = KongConfig {
             bin: self.location.bin.clone(),
@@ -347,6 +353,7 @@ impl<'a> Repairer<'a> {
             return Ok(());
         };
 
+        // The reload has failed. Restore kong.conf, unless it was not changed.
         if text == self.file.text {
             return Err(failure);
         }
@@ -423,6 +430,7 @@ fn choose_backup_dir() -> Result<PathBuf, Failure> {
     if state.is_dir() && rustix::process::geteuid().is_root() {
         return Ok(state.join("backup"));
     }
+
     let uid = rustix::process::geteuid().as_raw();
     if let Some(home) = std::env::var_os("XDG_STATE_HOME")
         .map(PathBuf::from)
@@ -430,6 +438,7 @@ fn choose_backup_dir() -> Result<PathBuf, Failure> {
     {
         return Ok(home.join("kctl/backup"));
     }
+
     // Any user can take this name first, so check who owns the directory.
     let usual = std::env::temp_dir().join(format!("kctl-backup-{uid}"));
     if make_directories(&usual)
@@ -449,7 +458,9 @@ fn lua_dir(conf: &NodeConf) -> Option<PathBuf> {
     let path = conf.get("lua_package_path")?;
     path.split(';').find_map(|entry| {
         let directory = Path::new(entry.strip_suffix("/?.lua")?);
-        let link_dirs = directory.parent().filter(|g| g.ends_with("gen"))?;
+        let link_dirs = directory
+            .parent()
+            .filter(|parent| parent.ends_with("gen"))?;
         directory.file_name()?.to_str()?.parse::<u64>().ok()?;
         Some(link_dirs.parent()?.to_path_buf())
     })
@@ -465,13 +476,12 @@ fn apply_line_edits(text: &[u8], edits: &[LineEdit]) -> Vec<u8> {
             Some((_, Some(new))) => {
                 out.extend_from_slice(new.as_bytes());
                 // Keep the line's own ending.
-                let end = line.len()
-                    - line
-                        .iter()
-                        .rev()
-                        .take_while(|b| matches!(b, b'\r' | b'\n'))
-                        .count();
-                out.extend_from_slice(&line[end..]);
+                let ending_length = line
+                    .iter()
+                    .rev()
+                    .take_while(|byte| matches!(byte, b'\r' | b'\n'))
+                    .count();
+                out.extend_from_slice(&line[line.len() - ending_length..]);
             }
         }
     }

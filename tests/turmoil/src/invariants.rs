@@ -128,26 +128,27 @@ impl World {
         };
         let prepared = node.prepared.clone();
         let loaded = node.loaded.clone();
-        if let Some(plugin) = self
-            .in_use()
-            .iter()
-            .find(|plugin| !prepared.listed.contains(*plugin))
-        {
+
+        let in_use = self.in_use();
+        if let Some(plugin) = in_use.difference(&prepared.listed).next() {
             self.report_violation(
                 "I2",
                 format!("{name} loads a list without {plugin}, which is in use"),
             );
         }
-        if !prepared
+
+        let keeps_unmanaged_plugin = prepared
             .listed
             .iter()
-            .any(|plugin| plugin.as_str() == UNMANAGED_PLUGIN)
-        {
+            .any(|plugin| plugin.as_str() == UNMANAGED_PLUGIN);
+        if !keeps_unmanaged_plugin {
             self.report_violation(
                 "I14",
                 format!("{name} loads a list without the plugin that was listed by hand"),
             );
         }
+
+        // Only the plugins that kctl manages have a digest.
         for (plugin, digest) in loaded
             .iter()
             .filter_map(|(plugin, digest)| Some((plugin, digest.as_ref()?)))
@@ -184,6 +185,7 @@ impl World {
                     format!("{name} loads {plugin} from files that are not {digest}"),
                 ));
             }
+
             let expected = self.expectations.get(plugin);
             let was_requested = expected.is_some_and(|expected| {
                 expected.installed == Some(*digest) || expected.attempted_releases.contains(digest)

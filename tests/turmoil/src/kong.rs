@@ -1,6 +1,9 @@
 //! Implements the agent's gateway traits for a simulated Kong. It follows the steps of the real
 //! gateway (edit, prepare, reload, verify, roll back) with pauses, in which the agent's host can
 //! crash and Kong can stop.
+//!
+//! The state of each Kong is a [`Node`] in the shared [`World`]. Some calls also check invariants:
+//! I2 (a node has every plugin that has entities) and I9 (only a removal deletes entities).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -52,6 +55,7 @@ impl Kong {
         action(node)
     }
 
+    /// Sleeps for a random number of simulated milliseconds.
     async fn pause(&self, ms: Range<u64>) {
         let ms = lock(&self.world).rng.random_range(ms);
         tokio::time::sleep(Duration::from_millis(ms)).await;
@@ -92,6 +96,7 @@ impl Kong {
         self.with_node(|node| node.prepared = node.conf.clone());
     }
 
+    /// Reloads the prepared configuration, and checks the invariants before and after.
     fn reload(&self) {
         let mut world = lock(&self.world);
         if !world.node(&self.node).is_up {
@@ -104,6 +109,7 @@ impl Kong {
         let is_accepted = node.reload(&in_use, until);
         let loaded: Vec<String> = node.loaded.keys().map(ToString::to_string).collect();
         world.check_after_load(&self.node);
+
         world.count(if is_accepted {
             "reloads"
         } else {
@@ -219,6 +225,7 @@ impl Changes for Kong {
         self.pause(10..120).await;
         self.prepare();
         self.pause(5..60).await;
+        // Kong may have stopped during the pauses.
         if let Err(failure) = self.ensure_can_reload(&self.with_node(|node| node.prepared.clone()))
         {
             self.write_conf(&self.rollback_target(before));

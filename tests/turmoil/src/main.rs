@@ -11,7 +11,8 @@ const EXIT_USAGE: u8 = 64;
 fn main() -> ExitCode {
     let Some(seed) = std::env::args().nth(1).and_then(|text| text.parse().ok()) else {
         eprintln!(
-            "usage: turmoil-run SEED; KCTL_LOG filters the log; KCTL_LOG=turmoil_trace=info shows the events"
+            "usage: turmoil-run SEED; KCTL_LOG filters the log; KCTL_LOG=turmoil_trace=info \
+             shows the events"
         );
         return ExitCode::from(EXIT_USAGE);
     };

@@ -188,17 +188,16 @@ impl Node {
     /// The agent's verification: the loaded, the prepared and the written configuration all match
     /// `wanted`.
     pub fn is_proven(&self, wanted: &WantedPlugins) -> bool {
-        self.is_up
-            && self.conf == self.prepared
-            && self.conf.link_dir == wanted.link_dir
-            && wanted
-                .listed
-                .iter()
-                .all(|(name, release)| self.loaded.get(name) == Some(&Some(release.digest)))
-            && !wanted
-                .unlisted
-                .iter()
-                .any(|n| self.loaded.contains_key(n) || self.conf.listed.contains(n))
+        let is_configured = self.conf == self.prepared && self.conf.link_dir == wanted.link_dir;
+        let runs_all_listed = wanted
+            .listed
+            .iter()
+            .all(|(name, release)| self.loaded.get(name) == Some(&Some(release.digest)));
+        let has_any_unlisted = wanted
+            .unlisted
+            .iter()
+            .any(|name| self.loaded.contains_key(name) || self.conf.listed.contains(name));
+        self.is_up && is_configured && runs_all_listed && !has_any_unlisted
     }
 
     /// All releases that workers of any age run.
@@ -209,6 +208,7 @@ impl Node {
             .filter_map(|(name, digest)| Some((name, digest.as_ref()?)))
     }
 
+    /// What the agent sees of this Kong. `in_use` are the plugins that have entities.
     pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObservation {
         let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
         KongObservation {

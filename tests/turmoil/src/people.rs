@@ -40,6 +40,7 @@ const ABORT_NOW_PROBABILITY: f64 = 0.3;
 /// A violated invariant, which ends the run.
 type Violation = String;
 
+/// A user with one plugin, which no other user touches.
 pub struct Person {
     plugin: PluginName,
     world: SharedWorld,
@@ -108,6 +109,7 @@ impl Person {
         self.world().faults_stopped && now_ms() > since + LIVENESS_TIMEOUT_MS
     }
 
+    /// Waits until all nodes have registered.
     async fn wait_for_nodes(&mut self) -> Result<(), Violation> {
         let since = now_ms();
         loop {
@@ -116,7 +118,10 @@ impl Person {
                     .list(ListNodesRequest::default())
                     .await
             });
-            if listed.await.is_ok_and(|l| l.nodes.len() == NODES.len()) {
+            if listed
+                .await
+                .is_ok_and(|list| list.nodes.len() == NODES.len())
+            {
                 return Ok(());
             }
             if self.is_overdue(since) {
@@ -167,6 +172,7 @@ impl Person {
         Ok(Some(view))
     }
 
+    /// Tells the checks of invariants what the user has asked for.
     fn record_request(&self, request: PluginRequest) {
         let mut world = self.world();
         world.log(format!("{}: {request:?}", self.plugin));
@@ -235,6 +241,7 @@ impl Person {
     fn new_package(&mut self, faults_stopped: bool) -> Package {
         self.minor += 1;
         let version = format!("0.{}.0", self.minor);
+        // The simulated Kong of the named node rejects a handler with this comment.
         let poison = if !faults_stopped && self.rng.random_bool(POISON_PROBABILITY) {
             format!(
                 "-- poison for {}\n",
@@ -260,15 +267,16 @@ impl Person {
     fn random_policy(&mut self, faults_stopped: bool) -> RolloutPolicy {
         let wave_plans: [&[&str]; 3] = [&["100%"], &["1", "100%"], &["1", "25%", "100%"]];
         let waves = wave_plans[self.rng.random_range(0..wave_plans.len())];
-        let deadline = if faults_stopped {
+        // Without faults the operation must succeed, so it gets the longest deadline.
+        let deadline_ms = if faults_stopped {
             300_000
         } else {
             [8_000, 60_000, 300_000][self.rng.random_range(0..3)]
         };
         RolloutPolicy {
-            waves: waves.iter().map(|w| (*w).to_owned()).collect(),
+            waves: waves.iter().map(|wave| (*wave).to_owned()).collect(),
             max_parallel: self.rng.random_range(1..=2).to_string(),
-            node_deadline_ms: deadline,
+            node_deadline_ms: deadline_ms,
             ..RolloutPolicy::default()
         }
     }
@@ -311,6 +319,7 @@ impl Person {
                     self.abort(id).await;
                 }
                 Ok(_) => {}
+                // Durability (I4): an acknowledged operation is never lost.
                 Err(fault) if fault.code.as_str().contains("NOT_FOUND") => {
                     return Err(format!(
                         "I4: {id} of {} was acknowledged: {fault}",

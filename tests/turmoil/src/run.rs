@@ -1,5 +1,8 @@
 //! One run of a cluster with three members and three nodes: first with faults, then without, until
 //! everything has converged.
+//!
+//! The real members and agents run as hosts of turmoil, a deterministic network simulator. After
+//! each step of simulated time, the run injects the faults that are due and checks the invariants.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -201,6 +204,7 @@ fn run_steps(
     for step in 0_u64.. {
         let done = sim.step().map_err(|e| format!("a host ended: {e}"))?;
         LAST_STEP_MS.set(u64::try_from(sim.since_epoch().as_millis()).unwrap_or(u64::MAX));
+
         let now = now_ms();
         let faults_stopped = lock(world).faults_stopped;
         if now < chaos_ms {
@@ -208,6 +212,7 @@ fn run_steps(
         } else if !faults_stopped {
             chaos.stop(sim);
         }
+
         checker.check(
             &mut lock(world),
             step.is_multiple_of(STEPS_PER_LEDGER_CHECK),

@@ -1,5 +1,5 @@
-//! Plants one bug at a time, and checks that it becomes visible outside of the product within a few
-//! runs.
+//! Tests that the simulation finds bugs. It switches on one *mutant* at a time, a deliberate bug in
+//! debug builds of the product, and expects a violated invariant within a few seeds.
 //!
 //! `KCTL_TURMOIL_MUTANT=name` plants only one. `KCTL_TURMOIL_SEEDS=N` sets the number of seeds
 //! within which each must be caught.
@@ -17,14 +17,15 @@ use kctl_turmoil::run::Outcome;
 /// Each bug must be caught within so many seeds; most need only a few.
 const MAX_SEEDS: u64 = 20;
 
-/// Other bugs need orders of events that are too rare here, such as a missed entity or reports from
-/// before an agent's restart. The simulation covers them.
+/// The other mutants need orders of events that are too rare here, such as a missed entity or
+/// reports from before an agent's restart. The simulation without a network covers them.
 const MUTANTS: [Mutant; 3] = [
     Mutant::AppliedCountsAsVerified,
     Mutant::OldWorkersIgnored,
     Mutant::FenceForgotten,
 ];
 
+/// Runs one seed with the bug switched on, in a process of its own.
 fn run(mutant: &str, seed: u64) -> Outcome {
     let mut command = Command::new(env!("CARGO_BIN_EXE_turmoil-run"));
     let command = command

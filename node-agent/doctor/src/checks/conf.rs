@@ -1,4 +1,8 @@
 //! Checks kong.conf itself: lines that Kong reads differently than the user meant.
+//!
+//! These are keys below a `[section]`, unknown or misspelt keys, repeated keys, and a list of
+//! plugins that is malformed, empty or `off`. In a finding, `fix` is the advice for the user, and
+//! `repair` is what `kctl doctor --fix` does.
 
 mod ignored_lines;
 
@@ -29,7 +33,8 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
                 }
                 Code::CONF_EMPTY => {
                     format!(
-                        "restore {path}; the agent keeps copies under backup/ in its state directory"
+                        "restore {path}; the agent keeps copies under backup/ in its state \
+                         directory"
                     )
                 }
                 Code::CONF_UNREADABLE => "run this as root".into(),
@@ -73,6 +78,7 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
     if hidden_lines.is_empty() {
         return None;
     }
+
     let path = facts.conf_path.display();
     let keys = hidden_lines
         .iter()
@@ -89,6 +95,7 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
         .repair_with_consent(Repair::Lines(
             headers.iter().map(|line| (line.number, None)).collect(),
         ));
+    // Name the ignored plugins, so that their errors can be linked to this finding.
     for line in hidden_lines
         .iter()
         .filter(|line| line.key == facts.plugins_key())
@@ -116,7 +123,7 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
         .iter()
         .filter(|line| line.section.is_none() && !reported_lines.contains(&line.number));
 
-    let Some(known_keys) = facts.rendered().map(|r| &r.known) else {
+    let Some(known_keys) = facts.rendered().map(|rendered| &rendered.known) else {
         // Without a rendered configuration, report only keys that almost equal the key of the
         // plugin list.
         let similar_lines = lines.filter(|line| distance(&line.key, facts.plugins_key()) == 1);
@@ -143,6 +150,7 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
         .collect()
 }
 
+/// The known key that is closest to `written`, if the two differ only by typos.
 fn guess_intended_key(
     facts: &Facts,
     written: &str,
@@ -194,6 +202,7 @@ fn report_unknown_key(
     let Some(intended_key) = intended_key else {
         return finding.fix(format!("delete line {}, or correct its key", line.number));
     };
+
     if intended_key == facts.plugins_key() {
         return super::wrong_list_key::with_correction(facts, conf, line, finding);
     }
@@ -227,6 +236,7 @@ fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
 
     let place = format!("line {} of {}", line.number, facts.conf_path.display());
     if line.value.is_empty() {
+        // Suggest the bundled plugins, and all others that are in use.
         let mut names: Vec<String> = vec!["bundled".into()];
         names.extend(
             facts

@@ -29,9 +29,9 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
 /// Finds a kong.conf that `kong prepare` rejects.
 fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
-    let (Some(_), Some(Err(failure))) = (facts.conf(), &facts.rendered) else {
-        return None;
-    };
+    // A file that cannot be read has its own finding.
+    facts.conf()?;
+    let failure = facts.rendered.as_ref()?.as_ref().err()?;
     let is_from_nginx =
         failure.message.contains("[emerg]") || failure.message.contains("unknown directive");
     let code = match failure.code {
@@ -49,9 +49,9 @@ fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
 
 /// Finds an invalid setting that was corrected in kong.conf, but is still prepared.
 fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
-    let (Some(_), Some(error)) = (facts.rendered(), &facts.prepared()?.render_error) else {
-        return None;
-    };
+    // This applies only if Kong accepts kong.conf itself.
+    facts.rendered()?;
+    let error = facts.prepared()?.render_error.as_ref()?;
     let message =
         "the prepared configuration still has an invalid setting that kong.conf no longer contains";
     let detail =
@@ -65,6 +65,7 @@ fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
     )
 }
 
+/// Reports a Kong that was started with another file: `other`, if that is known.
 fn report_wrong_conf(
     facts: &Facts,
     difference: &Difference,
@@ -104,6 +105,7 @@ fn report_wrong_conf(
         .repair_with_consent(Repair::Load)
 }
 
+/// Reports a kong.conf that was edited after the last `kong prepare`.
 fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding {
     let message = format!(
         "{} has changes that Kong has not read yet: {}",
@@ -113,7 +115,9 @@ fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding 
     let mut finding = Finding::warning(Code::CONF_NOT_PREPARED, message)
         .detail("`kong reload` without `-c` does not read the file; the next restart does")
         .fix(facts.load_command());
-    if let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) {
+    if let Some(conf) = facts.conf()
+        && let Some(prepared) = facts.prepared()
+    {
         finding = add_names_only_in(finding, "not loaded yet", &conf.names, &prepared.names);
         finding = add_names_only_in(finding, "still loaded", &prepared.names, &conf.names);
     }
@@ -141,45 +145,55 @@ fn add_names_only_in(finding: Finding, what: &str, names: &[String], others: &[S
 /// Reports variables that override kong.conf. That is an error if they concern the plugins.
 fn report_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
     if difference.plugins || difference.lua_path {
-        let key = if difference.plugins {
-            "KONG_PLUGINS"
-        } else {
-            "KONG_LUA_PACKAGE_PATH"
-        };
-        let conf = facts.conf()?;
-        let prepared = facts.prepared()?;
-        let mut finding = Finding::error(
-            Code::ENV_OVERRIDES_CONF,
-            format!(
-                "{key} in Kong's environment overrides {}",
-                facts.conf_name()
-            ),
-        );
-        if difference.plugins {
-            finding = finding.detail(format!(
-                "the file has `{} = {}`, but Kong uses `{}`",
-                facts.plugins_key(),
-                conf.names.join(","),
-                prepared.names.join(",")
-            ));
-        }
+        report_plugin_override(facts, difference)
+    } else {
+        report_other_overrides(facts, difference)
+    }
+}
 
-        let is_variable_visible = facts.environment.contains_key(key);
-        let evidence = if is_variable_visible {
-            "the variable is set where Kong is started"
-        } else {
-            "the running value comes from neither the file nor Kong's defaults"
-        };
-        let fix = format!(
-            "remove {key} from the container, unit or shell that starts Kong (or add the plugin to it), then restart Kong"
-        );
-        return Some(
-            finding
-                .detail(format!("{evidence}; editing the file has no effect"))
-                .fix(fix),
-        );
+/// Reports a variable that overrides the list of plugins or the Lua path.
+fn report_plugin_override(facts: &Facts, difference: &Difference) -> Option<Finding> {
+    let key = if difference.plugins {
+        "KONG_PLUGINS"
+    } else {
+        "KONG_LUA_PACKAGE_PATH"
+    };
+    let conf = facts.conf()?;
+    let prepared = facts.prepared()?;
+    let mut finding = Finding::error(
+        Code::ENV_OVERRIDES_CONF,
+        format!(
+            "{key} in Kong's environment overrides {}",
+            facts.conf_name()
+        ),
+    );
+    if difference.plugins {
+        finding = finding.detail(format!(
+            "the file has `{} = {}`, but Kong uses `{}`",
+            facts.plugins_key(),
+            conf.names.join(","),
+            prepared.names.join(",")
+        ));
     }
 
+    let is_variable_visible = facts.environment.contains_key(key);
+    let evidence = if is_variable_visible {
+        "the variable is set where Kong is started"
+    } else {
+        "the running value comes from neither the file nor Kong's defaults"
+    };
+    let fix = format!(
+        "remove {key} from the container, unit or shell that starts Kong (or add the plugin \
+         to it), then restart Kong"
+    );
+    Some(
+        finding
+            .detail(format!("{evidence}; editing the file has no effect"))
+            .fix(fix),
+    )
+}
+
+fn report_other_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
     let keys = difference
         .contradicted
         .iter()
@@ -209,12 +223,16 @@ fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
 
     if let Some((name, directory)) = find_plugin_on_leaked_path(facts, &leaked_path) {
         let sentence = format!(
-            "Kong finds {name} only through the LUA_PATH of the shell that last ran a `kong` command"
+            "Kong finds {name} only through the LUA_PATH of the shell that last ran a `kong` \
+             command"
         );
         return Some(
             Finding::error(Code::LUA_PATH_LEAKED, sentence)
                 .about(name)
-                .detail(format!("its files are in {directory}, which only {leaked_path} covers; the next `kong` command without that LUA_PATH loses them"))
+                .detail(format!(
+                    "its files are in {directory}, which only {leaked_path} covers; the next \
+                     `kong` command without that LUA_PATH loses them"
+                ))
                 .fix(format!(
                     "add {leaked_path} to lua_package_path in {}, then without LUA_PATH: {}",
                     facts.conf_name(),
@@ -272,7 +290,8 @@ fn check_reloaded(facts: &Facts) -> Option<Finding> {
     if !facts.is_running() || facts.log.reload_error.is_some() {
         return None;
     }
-    // Without an answer of the Admin API, the age of the workers has to do.
+    // Without an answer of the Admin API, check whether the workers are older than the prepared
+    // files.
     let differs =
         compare_running_with_prepared(facts).unwrap_or(facts.processes.older_than_prepared);
     if !differs {

@@ -57,24 +57,37 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
     }
     if let Some(why) = &files.changed {
         findings.push(
-            Finding::error(Code::FILES_CHANGED, format!("the files of {name} differ from its release"))
-                .about(name)
-                .detail(why)
-                .fix("to restore them, stop the agent, then run: kctl-node-agent sync --once --config FILE"),
+            Finding::error(
+                Code::FILES_CHANGED,
+                format!("the files of {name} differ from its release"),
+            )
+            .about(name)
+            .detail(why)
+            .fix(
+                "to restore them, stop the agent, then run: kctl-node-agent sync --once \
+                 --config FILE",
+            ),
         );
     }
 
     findings.extend(check_copies(name, files));
     if let Some(sign) = &files.old_style {
         findings.push(
-            Finding::error(Code::OLD_STYLE_PLUGIN, format!("{name} is written for Kong before 3.0: {sign}"))
-                .about(name)
-                .fix("port it to Kong 3 (kctl plugin lint DIRECTORY lists what to change), or remove it from `plugins`"),
+            Finding::error(
+                Code::OLD_STYLE_PLUGIN,
+                format!("{name} is written for Kong before 3.0: {sign}"),
+            )
+            .about(name)
+            .fix(
+                "port it to Kong 3 (kctl plugin lint DIRECTORY lists what to change), or \
+                 remove it from `plugins`",
+            ),
         );
     }
     findings
 }
 
+/// Reports files that Kong's workers cannot read. Offers to change their modes where that is safe.
 fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding {
     let paths = files
         .unreadable
@@ -88,11 +101,18 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
     let finding = Finding::error(Code::FILES_UNREADABLE, message)
         .about(name)
         .detail(format!("not readable for that user: {}", paths.join(", ")))
-        .detail("the master reads them as root, so a reload seems to work, but workers fail when they load a file later")
-        .fix(format!("chmod a+rX {} && kong reload -p {}", paths.join(" "), facts.prefix.display()));
+        .detail(
+            "the master reads them as root, so a reload seems to work, but workers fail when \
+             they load a file later",
+        )
+        .fix(format!(
+            "chmod a+rX {} && kong reload -p {}",
+            paths.join(" "),
+            facts.prefix.display()
+        ));
 
-    // Offer no repair for files outside a plugin's folder: Kong's user writes the Lua path, and
-    // could make root open any file to all users.
+    // Offer no repair for files outside a plugin's folder. Kong's user controls the Lua path, and
+    // could otherwise trick root into making any file world-readable.
     let mut roots = Vec::new();
     for file in files.handlers.iter().chain(&files.schemas) {
         match find_kong_dir(file, name) {
@@ -127,7 +147,7 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
 fn find_kong_dir(file: &Path, name: &str) -> Option<PathBuf> {
     let plugin = file
         .ancestors()
-        .find(|a| a.ends_with(format!("kong/plugins/{name}")))?;
+        .find(|ancestor| ancestor.ends_with(format!("kong/plugins/{name}")))?;
     plugin.parent()?.parent().map(Path::to_path_buf)
 }
 
@@ -135,7 +155,8 @@ fn find_kong_dir(file: &Path, name: &str) -> Option<PathBuf> {
 fn check_copies(name: &str, files: &PluginFiles) -> Option<Finding> {
     let folders: Vec<PathBuf> = files.handlers.iter().map(|file| parent(file)).collect();
     let schema = files.schemas.first().map(|file| parent(file));
-    if let (Some(first), Some(schema)) = (folders.first(), &schema)
+    if let Some(first) = folders.first()
+        && let Some(schema) = &schema
         && first != schema
     {
         let message = format!(
@@ -158,7 +179,7 @@ fn check_copies(name: &str, files: &PluginFiles) -> Option<Finding> {
     }
     let list = others
         .iter()
-        .map(|p| p.display().to_string())
+        .map(|folder| folder.display().to_string())
         .collect::<Vec<_>>()
         .join(", ");
     Some(

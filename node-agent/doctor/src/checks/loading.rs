@@ -1,8 +1,9 @@
 //! Checks that the node would survive a restart: the plugin list in kong.conf loads and contains
 //! every plugin in use.
 //!
-//! The main evidence is a scratch Kong that was started with that list. If none could run, the
-//! check only looks for missing files.
+//! The main evidence is a *scratch Kong*: a second one in a temporary prefix, which was started
+//! with that list. If none could run, the check only looks for missing files. A plugin is *in use*
+//! if one of Kong's plugin entities refers to it.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use kctl_shared::spec::Failure;
 use super::misplaced;
 use crate::facts::{LoadFailure, PluginFiles};
 use crate::origin::{Origin, origin};
-use crate::{Facts, Finding, Repair, Severity};
+use crate::{Facts, Finding, LUA_READ_ERROR, Repair, Severity};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings: Vec<Finding> = facts
@@ -29,7 +30,10 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings.extend(facts.untested.as_ref().map(report_untested));
     findings.extend(check_used_plugins(facts));
     findings.extend(check_declarative_config(facts));
-    let has_error = findings.iter().any(|f| f.severity == Severity::Error);
+
+    let has_error = findings
+        .iter()
+        .any(|finding| finding.severity == Severity::Error);
     if has_error && facts.is_running() {
         findings.push(
             Finding::error(
@@ -37,7 +41,8 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
                 "Kong runs, but will NOT start again after a restart of this node",
             )
             .detail(
-                "the running configuration was loaded before the problem appeared; Kong rejects any reload",
+                "the running configuration was loaded before the problem appeared; Kong \
+                 rejects any reload",
             )
             .fix("fix the cause before Kong is restarted"),
         );
@@ -58,6 +63,8 @@ fn report_untested(failure: &Failure) -> Finding {
 fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
     let conf = facts.conf().filter(|conf| conf.unmanaged.is_none());
     let names = match (origin(facts), conf, facts.prepared()) {
+        // If the list does not come from this kong.conf, or cannot be read there, the prepared
+        // configuration has it.
         (Origin::Environment | Origin::OtherConf(_), _, Some(prepared))
         | (_, None, Some(prepared)) => &prepared.names,
         (_, conf, _) => &conf?.names,
@@ -91,7 +98,8 @@ fn report_load_failure(facts: &Facts, load_failure: &LoadFailure) -> Finding {
     if fails_only_in_scratch(facts, &failure.code) {
         finding.severity = Severity::Warning;
         return finding.detail(
-            "the running Kong has loaded it without errors; it failed only in a scratch Kong without a database",
+            "the running Kong has loaded it without errors; it failed only in a scratch Kong \
+             without a database",
         );
     }
     match name {
@@ -101,7 +109,7 @@ fn report_load_failure(facts: &Facts, load_failure: &LoadFailure) -> Finding {
 }
 
 fn is_read_error(failure: &Failure) -> bool {
-    failure.message.contains("cannot read")
+    failure.message.contains(LUA_READ_ERROR)
 }
 
 fn describe_load_failure(LoadFailure { plugin, failure }: &LoadFailure) -> String {
@@ -230,7 +238,7 @@ fn find_missing_plugins(facts: &Facts) -> Vec<Finding> {
 }
 
 fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
-    // The checks of the files report these.
+    // `checks/files.rs` reports these.
     if !files.unreadable.is_empty() || !files.dangling.is_empty() {
         return None;
     }
@@ -313,7 +321,8 @@ fn describe_uses(facts: &Facts, name: &str) -> String {
     }
 }
 
-/// `uses` describes the configurations that reference the plugin.
+/// Reports a plugin that is in use but not listed. `uses` describes the configurations that
+/// reference it.
 fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Finding {
     let message = format!("{name} is in use but not enabled");
     let mut finding = Finding::error(Code::IN_USE_NOT_ENABLED, message).about(name);
@@ -323,12 +332,13 @@ fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Findin
             finding.detail("Kong will NOT start again on this node, and it rejects every reload");
     }
 
+    // The advice depends on whether the node has the plugin, and on where its list is set.
     let is_installed = facts.dialect.bundles(name)
         || facts.servers.plugins.contains(name)
         || facts
             .plugins
             .get(name)
-            .is_some_and(|f| !f.handlers.is_empty() && !f.schemas.is_empty());
+            .is_some_and(|files| !files.handlers.is_empty() && !files.schemas.is_empty());
     let is_editable = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
     let add = format!("add {name} to {}", facts.setting(facts.plugins_key()));
     if !is_installed && let Some(misplaced) = misplaced::diagnose_files(facts, name) {

@@ -34,6 +34,7 @@ pub fn advise_new_path(facts: &Facts, path: &str) -> String {
 
 fn check_malformed_entries(facts: &Facts) -> Option<Finding> {
     let path = lua_path(facts);
+    // The real path is in a vault, which the doctor does not read.
     if path.contains("{vault://") {
         return None;
     }

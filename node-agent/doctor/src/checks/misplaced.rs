@@ -37,6 +37,7 @@ fn are_complete(files: &PluginFiles) -> bool {
     files.folders.is_empty() && !files.handlers.is_empty() && !files.schemas.is_empty()
 }
 
+/// Reports folders that stand where Lua files should be.
 fn report_folders(name: &str, files: &PluginFiles) -> Finding {
     let paths: Vec<String> = files
         .folders
@@ -53,9 +54,14 @@ fn report_folders(name: &str, files: &PluginFiles) -> Finding {
     Finding::error(Code::FILE_IS_FOLDER, message)
         .about(name)
         .detail("a bind mount of a file that is missing on the host leaves such a folder")
-        .fix(format!("rmdir {}, then put the file there; for a mount, create the file on the host and re-create the container", paths.join(" ")))
+        .fix(format!(
+            "rmdir {}, then put the file there; for a mount, create the file on the host and \
+             re-create the container",
+            paths.join(" ")
+        ))
 }
 
+/// Finds a plugin that is installed under another spelling of `name`.
 fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
     let similar_name = files
         .similar_name
@@ -72,7 +78,7 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
 
     let editable_conf = facts
         .conf()
-        .filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|n| n == name));
+        .filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|listed| listed == name));
     let Some(conf) = editable_conf else {
         return Some(finding.fix(format!(
             "replace `{name}` with `{right_name}` where the list is set, then restart Kong"
@@ -89,11 +95,15 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
     } else {
         vec![right_name.clone()]
     };
-    let corrected = conf
-        .names
-        .iter()
-        .filter_map(|n| if n == name { add.first() } else { Some(n) });
-    let mut names: Vec<&str> = corrected.map(String::as_str).collect();
+    let mut names: Vec<&str> = Vec::new();
+    for listed in &conf.names {
+        if listed == name {
+            names.extend(add.iter().map(String::as_str));
+        } else {
+            names.push(listed);
+        }
+    }
+    // Under the older key, Kong always loads its bundled plugins.
     if key != "plugins" {
         names.retain(|name| *name != "bundled");
     }
@@ -154,8 +164,9 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     ))
 }
 
-/// `kong/plugins/NAME` below the entry of the Lua path that is nearest to the files. Ignores the
-/// entries for kctl's own releases, and Kong's default entries below `/`.
+/// Finds where the files should be: `kong/plugins/NAME` below the entry of the Lua path that is
+/// nearest to `actual_dir`. Ignores kctl's own entries (`gen/N`), and relative entries that lead to
+/// an unrelated place. `directory` is Kong's working directory.
 fn find_expected_dir(
     path: &str,
     directory: &Path,

@@ -51,7 +51,8 @@ fn check_pid_file(processes: &Processes) -> Option<Finding> {
         ),
         Some(other) => {
             let message = format!("{file} names process {pid}, which is {other}, not Kong");
-            let detail = "because of it, `kong start` reports that Kong is already running, and `kong health` that it is healthy";
+            let detail = "because of it, `kong start` reports that Kong is already running, and \
+                 `kong health` that it is healthy";
             Finding::error(Code::STALE_PID_FILE, message).detail(detail)
         }
     };

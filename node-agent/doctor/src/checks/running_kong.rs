@@ -1,4 +1,8 @@
-//! Checks what the running Kong reports in its APIs and its log.
+//! Checks what the running Kong reports in its APIs and its log: a rejected reload, errors and
+//! crashes of workers, Lua errors of plugins, a failing Admin API, and readiness.
+//!
+//! In a finding, `says` quotes Kong, `fix` is the advice for the user, and `repair` is what
+//! `kctl doctor --fix` does.
 
 use kctl_node_agent::gateway::admin_api::Readiness;
 use kctl_node_agent::gateway::logs::kong_messages;
@@ -70,29 +74,11 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
     Some(finding)
 }
 
+/// Finds workers that have started with an error.
 fn check_worker_init(facts: &Facts) -> Option<Finding> {
     let logged_error = facts.log.worker_init.as_ref()?;
     if logged_error.contains("is in use but not enabled") {
-        let name = find_plugin_name(logged_error);
-        let finding = Finding::error(
-            Code::IN_USE_NOT_ENABLED,
-            "a plugin is in use but not enabled, so all workers started with errors",
-        );
-        return Some(
-            Finding {
-                subject: name.clone(),
-                ..finding
-            }
-            .says(logged_error)
-            .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.plugins_key()))))
-            .repair(match name {
-                Some(name) => Repair::List {
-                    add: vec![name],
-                    remove: Vec::new(),
-                },
-                None => Repair::Load,
-            }),
-        );
+        return Some(report_worker_without_plugin(facts, logged_error));
     }
 
     let finding = Finding::error(
@@ -115,14 +101,36 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
     })
 }
 
+fn report_worker_without_plugin(facts: &Facts, logged_error: &str) -> Finding {
+    let name = find_plugin_name(logged_error);
+    let repair = match &name {
+        Some(name) => Repair::List {
+            add: vec![name.clone()],
+            remove: Vec::new(),
+        },
+        None => Repair::Load,
+    };
+    let message = "a plugin is in use but not enabled, so all workers started with errors";
+    let finding = Finding::error(Code::IN_USE_NOT_ENABLED, message)
+        .says(logged_error)
+        .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.plugins_key()))))
+        .repair(repair);
+    Finding {
+        subject: name,
+        ..finding
+    }
+}
+
 /// Whether the files on disk load by now, so that a reload is enough.
 fn would_reload_succeed(facts: &Facts) -> bool {
     facts.load_failures.as_ref().is_some_and(Vec::is_empty)
 }
 
-/// Finds a node that no longer applies changes of plugin configurations.
+/// Finds a node that no longer applies changes of plugin configurations. Kong cannot rebuild its
+/// plugins iterator while a plugin is in use that it has not loaded.
 fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
     let root = facts.root();
+    // The Admin API calls the plugins in use "enabled", and the loaded ones "available".
     let missing: Vec<&str> = root.map_or_else(Vec::new, |root| {
         root.enabled
             .iter()
@@ -135,6 +143,7 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
     if missing.is_empty() && !is_logged {
         return None;
     }
+
     let plugins = if missing.is_empty() {
         "a plugin".to_owned()
     } else {
@@ -143,12 +152,15 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
     let finding = Finding::error(
         Code::STALE_ITERATOR,
         format!(
-            "this node ignores all changes of plugin configurations: {plugins} is in use but not loaded here"
+            "this node ignores all changes of plugin configurations: {plugins} is in use but \
+             not loaded here"
         ),
     )
     .says(facts.log.stale_iterator.clone().unwrap_or_default())
     .detail("new or changed configurations of any plugin have no effect on this node")
-    .fix(format!("enable {plugins} on this node, or delete the configurations that use it"));
+    .fix(format!(
+        "enable {plugins} on this node, or delete the configurations that use it"
+    ));
     let finding =
         if would_reload_succeed(facts) && missing.iter().all(|name| facts.is_in_conf(name)) {
             finding.repair(Repair::Load)
@@ -178,12 +190,16 @@ fn report_lua_errors(
     } else {
         format!("{file}:{line}: ")
     };
-    Finding::error(Code::PLUGIN_THROWS, format!("{plugin} threw {errors} in the last minute"))
-        .about(plugin)
-        .says(format!("{place}{words}"))
-        .fix(facts.then_load(&format!(
-            "if kctl manages {plugin}, undo its last change (kctl status names it); otherwise fix its code or configuration"
-        )))
+    Finding::error(
+        Code::PLUGIN_THROWS,
+        format!("{plugin} threw {errors} in the last minute"),
+    )
+    .about(plugin)
+    .says(format!("{place}{words}"))
+    .fix(facts.then_load(&format!(
+        "if kctl manages {plugin}, undo its last change (kctl status names it); otherwise \
+         fix its code or configuration"
+    )))
 }
 
 fn check_crashes(facts: &Facts) -> Option<Finding> {
@@ -212,7 +228,8 @@ fn check_admin_api(facts: &Facts) -> Option<Finding> {
         Code::ADMIN_API_BROKEN => report_broken_admin_api(facts, failure),
         Code::ADMIN_API_REFUSED => {
             let message = "Kong's API requires credentials, so checks were skipped";
-            let fix = "pass a token (--admin-token-file FILE) or a client certificate (--admin-cert-file FILE --admin-key-file FILE)";
+            let fix = "pass a token (--admin-token-file FILE) or a client certificate \
+                 (--admin-cert-file FILE --admin-key-file FILE)";
             Finding::warning(failure.code.clone(), message)
                 .detail(&failure.message)
                 .fix(fix)
@@ -278,7 +295,8 @@ fn check_readiness(facts: &Facts) -> Option<Finding> {
     Some(
         Finding::error(
             Code::NOT_READY,
-            "Kong reports that it is not ready, so load balancers with health checks send it no requests",
+            "Kong reports that it is not ready, so load balancers with health checks send it \
+             no requests",
         )
         .says(reason)
         .detail("after a rejected reload Kong stays not ready until a reload succeeds")

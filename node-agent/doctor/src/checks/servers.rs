@@ -41,7 +41,8 @@ fn report_outage(facts: &Facts, outage: &Outage) -> Finding {
             .fix("read its output; if the release is at fault: kctl plugin undo NAME --all-nodes");
     }
     finding.fix(format!(
-        "run its start command by hand as the user of Kong's workers, to see why it ends; if it works: {}",
+        "run its start command by hand as the user of Kong's workers, to see why it ends; if \
+         it works: {}",
         facts.reload_command()
     ))
 }

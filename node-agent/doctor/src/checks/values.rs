@@ -9,6 +9,9 @@ use kctl_shared::codes::Code;
 use crate::lines::{Line, is_secret};
 use crate::{Facts, Finding, Repair};
 
+/// Part of Kong's own error for a database server that does not listen.
+const SERVER_DOWN_ERROR: &str = "connection refused";
+
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else {
         return Vec::new();
@@ -44,7 +47,7 @@ fn is_login_rejected(facts: &Facts) -> bool {
         .trouble
         .as_ref()
         .filter(|failure| failure.code == Code::DATABASE_UNREACHABLE);
-    trouble.is_some_and(|failure| !failure.message.contains("connection refused"))
+    trouble.is_some_and(|failure| !failure.message.contains(SERVER_DOWN_ERROR))
 }
 
 fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
@@ -76,8 +79,8 @@ fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
     }
     let finding =
         finding.fix(facts.then_load(&format!("write `\\#` for `#` in line {number} of {path}")));
-    // Repair only if the database rejects the value that Kong reads. A working value may have been
-    // adapted to the cut.
+    // Repair only if the database rejects the value that Kong reads. If that value works, the
+    // database may have been set up with it.
     if let Some(escaped_value) = &line.escaped_value
         && key.starts_with("pg_")
         && is_login_rejected(facts)

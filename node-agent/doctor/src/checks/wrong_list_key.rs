@@ -23,12 +23,15 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
             line.number
         ));
     }
+
+    // Merge the ignored names into the list that is in effect.
     let mut names = names_without_custom_plugins(Some(&conf.names.join(",")), &line.value);
     if key != "plugins" {
         // Kong always loads its bundled plugins.
         names.retain(|name| name != "bundled");
     }
     let text = format!("{key} = {}", names.join(","));
+
     let load = facts.load_command();
     match conf.line(key) {
         None => finding

@@ -52,6 +52,7 @@ pub struct Surroundings {
     pub(super) stderr_copy: Option<PathBuf>,
 }
 
+/// The settings that Kong starts with.
 #[derive(Debug)]
 pub(super) struct Settings {
     /// kong.conf with the variables merged in, so it must not be written back.
@@ -62,8 +63,8 @@ pub(super) struct Settings {
 }
 
 impl KongLocation {
-    /// The Kong that this process would start, or the one of the `run` in its container. The caller
-    /// may override each field.
+    /// Finds the Kong that `kctl node-agent run` supervises in this container, or else the one that
+    /// this process would start. The caller may override each field.
     pub fn detect(
         conf: Option<PathBuf>,
         bin: PathBuf,
@@ -114,6 +115,7 @@ impl KongLocation {
         } = &self.surroundings;
         let is_under_run = stderr_copy.is_some();
         let file = match ConfFile::read_user_path(&self.conf, grammar) {
+            // Kong may be configured by variables alone.
             Err(error)
                 if error.code == Code::CONF_MISSING && *may_lack_conf && !variables.is_empty() =>
             {
@@ -123,14 +125,15 @@ impl KongLocation {
         };
         file.check_readable_by(|| cli.identity.clone())?;
 
-        // A container that has no file takes its settings from the variables of every process in
-        // it.
+        // In a container, all processes have the same variables, so this one has Kong's. Elsewhere,
+        // root's variables may not be those of Kong's user.
         let is_container = is_under_run || (file.is_new && cli.identity.source == Source::Guess);
         let variables = if is_container {
             variables.clone()
         } else {
             cli.identity.without_root_variables(variables)
         };
+
         let source = if file.is_new || is_under_run {
             ConfSource::Environment
         } else {
@@ -147,14 +150,15 @@ impl KongLocation {
             source,
         };
 
-        // Beside a running Kong that has a file, the variables of this process may not be Kong's.
-        // Its prefix shows those.
+        // If Kong runs and has a file, the variables of this process may not be Kong's. Kong's real
+        // values are then taken from its prefix.
         if source == ConfSource::Environment || !is_running {
             self.merge_variables(&mut settings, &variables);
         }
         Ok(settings)
     }
 
+    /// Writes the `KONG_…` variables into the in-memory copy of kong.conf.
     fn merge_variables(&self, settings: &mut Settings, variables: &Variables) {
         let Some(mut conf) = settings.file.conf.as_conf().cloned() else {
             return;
@@ -165,6 +169,7 @@ impl KongLocation {
                 continue;
             }
             let key = name.trim_start_matches("KONG_").to_lowercase();
+            // `plugins` or `lua_package_path`.
             let is_list = EDITED.contains(&key.as_str());
             // The agent's copy has these values already, with kctl's additions.
             if is_under_run && (is_list || conf.own_nginx_keys().contains(&key)) {
@@ -197,6 +202,7 @@ impl KongLocation {
         Identity::find(clues, ProcessTree::of(prefix).as_ref()).into()
     }
 
+    /// Builds the runner for Kong's commands, with the node's user and nginx template.
     pub(crate) fn cli(&self, prefix: &Path) -> Cli {
         let tree = ProcessTree::of(prefix);
         let path = self

@@ -1,5 +1,8 @@
 //! Searches for a plugin near the places where Lua looks for it: a folder too high or too low,
 //! beside kong.conf, or in the tree of another Lua or of a single user.
+//!
+//! The doctor does this for a plugin that Kong cannot find. Throughout, `directory` is Kong's
+//! working directory, where relative entries of the Lua path begin.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
@@ -92,6 +95,7 @@ pub fn choose_start_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<P
         }
     }
 
+    // `/opt` and `/srv` come last, whatever their rank.
     starts.sort_by_key(|(folder, rank)| (is_searchable_top_dir(folder), *rank));
     starts.into_iter().map(|(folder, _)| folder).collect()
 }
@@ -137,6 +141,7 @@ pub fn find(name: &str, start_dirs: &[PathBuf]) -> Option<PathBuf> {
         .find(|folder| is_plugin(folder, name))
 }
 
+/// Whether `folder` has a handler, and its own name or its schema says that it is the plugin.
 fn is_plugin(folder: &Path, name: &str) -> bool {
     let has = |file: &str| folder.join(file).is_file();
     let folder_name = folder
@@ -164,10 +169,10 @@ fn schema_has_name(schema: &Path, name: &str) -> bool {
 
 /// Subfolders that may contain plugins, without the releases that kctl manages.
 fn list_subfolders(folder: &Path) -> Vec<PathBuf> {
-    if ["gen", "store", "staging"]
+    let is_kctl_lua_dir = ["gen", "store", "staging"]
         .iter()
-        .all(|own| folder.join(own).is_dir())
-    {
+        .all(|own| folder.join(own).is_dir());
+    if is_kctl_lua_dir {
         return Vec::new();
     }
     let is_hidden = |path: &Path| {

@@ -67,6 +67,8 @@ pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
 
 /// Fills in the facts about files.
 pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
+    // Lua searches the user's own path, then entries that have leaked from the `LUA_PATH` of a
+    // shell, and then the default places.
     let own_path = lua_path(facts).to_owned();
     let leaked = facts
         .prepared()
@@ -150,11 +152,11 @@ fn search_for_missing(
     for (name, files) in plugins.iter_mut().filter(|(_, files)| is_missing(files)) {
         files.incomplete = misplaced::find_folder_without_handler(name, full_path, directory);
         files.similar_name = find_similar(name, &installed);
-        if files
+        let is_only_misspelt = files
             .similar_name
             .as_ref()
-            .is_none_or(|similar_name| !similar_name.is_same_plugin)
-        {
+            .is_some_and(|similar| similar.is_same_plugin);
+        if !is_only_misspelt {
             files.elsewhere = misplaced::find(name, &start_dirs);
         }
     }
@@ -222,6 +224,7 @@ struct LuaSearch<'a> {
     path: &'a str,
     directory: &'a Path,
     reader: &'a WorkerUser,
+    /// Kong 3.0 or later.
     is_modern_kong: bool,
 }
 
@@ -246,12 +249,12 @@ impl LuaSearch<'_> {
             .collect()
     }
 
+    /// Collects all facts about the files of one plugin.
     fn examine(&self, name: &str) -> PluginFiles {
-        let reader = self.reader;
         let mut files = PluginFiles {
             handlers: self.find_copies(name, "handler"),
             schemas: self.find_copies(name, "schema"),
-            reader: reader.0,
+            reader: self.reader.0,
             ..PluginFiles::default()
         };
         let first = self
@@ -279,17 +282,21 @@ impl LuaSearch<'_> {
         files.dangling.sort();
         files.dangling.dedup();
 
-        // The remaining checks cover all files of the copy that Lua uses.
         let directory = files
             .handlers
             .first()
             .or(files.schemas.first())
             .and_then(|file| file.parent());
-        let Some(directory) = directory.map(Path::to_path_buf) else {
-            return files;
-        };
+        if let Some(directory) = directory.map(Path::to_path_buf) {
+            self.examine_directory(&directory, name, &mut files);
+        }
+        files
+    }
+
+    /// Checks all files in `directory`, which has the copy of the plugin that Lua uses.
+    fn examine_directory(&self, directory: &Path, name: &str, files: &mut PluginFiles) {
         let mut tree = Vec::new();
-        walk(&directory, MAX_DEPTH, &mut tree);
+        walk(directory, MAX_DEPTH, &mut tree);
         files.folders.extend(
             tree.iter()
                 .filter(|path| is_folder_named_lua(path))
@@ -298,18 +305,17 @@ impl LuaSearch<'_> {
         files.folders.sort();
         files.folders.dedup();
 
-        let closed: BTreeSet<PathBuf> = tree
+        let unreadable: BTreeSet<PathBuf> = tree
             .iter()
-            .flat_map(|file| find_unreadable(file, reader))
+            .flat_map(|file| find_unreadable(file, self.reader))
             .collect();
-        files.unreadable = closed.into_iter().collect();
-        files.changed = check_digest(&directory, name);
+        files.unreadable = unreadable.into_iter().collect();
+        files.changed = check_digest(directory, name);
         if self.is_modern_kong {
             files.old_style = tree
                 .iter()
-                .find_map(|file| find_old_style_sign(file, &directory));
+                .find_map(|file| find_old_style_sign(file, directory));
         }
-        files
     }
 }
 
@@ -342,28 +348,31 @@ fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
 
 /// Files and folders on the way to `path` that the reader may not read or enter.
 fn find_unreadable(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
-    let is_closed = |step: &&Path| {
-        fs::metadata(step).is_ok_and(|metadata| {
-            !resolve::permits(
-                &metadata,
-                if metadata.is_dir() { ENTER } else { READ },
-                reader,
-            )
-        })
-    };
-    // A repair opens these to all users, so another user's link must not choose them.
-    let resolve = |step: &Path| match Place::resolve(step) {
-        Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
-        Err(_) => Some(step.to_owned()),
-    };
-    let Some(real) = resolve(path) else {
+    let Some(real) = resolve_safely(path) else {
         return Vec::new();
     };
     path.ancestors()
         .chain(real.ancestors())
-        .filter(is_closed)
-        .filter_map(resolve)
+        .filter(|step| is_denied(step, reader))
+        .filter_map(resolve_safely)
         .collect()
+}
+
+/// Whether the reader may not read this file, or not enter this folder.
+fn is_denied(path: &Path, reader: &WorkerUser) -> bool {
+    fs::metadata(path).is_ok_and(|metadata| {
+        let needed = if metadata.is_dir() { ENTER } else { READ };
+        !resolve::permits(&metadata, needed, reader)
+    })
+}
+
+/// Resolves the links in `path`. `None` if one belongs to a user who may not change its target: a
+/// repair makes the result world-readable, so that user must not be able to choose it.
+fn resolve_safely(path: &Path) -> Option<PathBuf> {
+    match Place::resolve(path) {
+        Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
+        Err(_) => Some(path.to_owned()),
+    }
 }
 
 /// The path without links, if it exists.
@@ -400,6 +409,8 @@ fn find_old_style_sign(file: &Path, directory: &Path) -> Option<String> {
     }
     let text = guarded::read_to_string(file).ok()?;
     let shown = file.strip_prefix(directory).unwrap_or(file).display();
+
+    // Drop comments, spaces and quotes, so that every spelling of the `require` matches.
     let code = text
         .lines()
         .map(|line| line.split("--").next().unwrap_or_default());
@@ -417,6 +428,12 @@ fn find_old_style_sign(file: &Path, directory: &Path) -> Option<String> {
     let compact_code: String = code
         .flat_map(|line| line.chars().filter(|c| !c.is_whitespace()))
         .collect();
+    (is_schema && is_old_schema(&compact_code))
+        .then(|| format!("{shown} defines its fields as a map instead of a list of records"))
+}
+
+/// Whether a schema has the old form. `compact_code` is its text without comments and whitespace.
+fn is_old_schema(compact_code: &str) -> bool {
     let has_old_keys =
         compact_code.contains("no_consumer=") || compact_code.contains("self_check=");
     // `fields = { key = {` where the new form has `fields = { { key = {`.
@@ -425,8 +442,7 @@ fn find_old_style_sign(file: &Path, directory: &Path) -> Option<String> {
         .is_some_and(|(before, rest)| {
             !before.contains("fields") && !rest.starts_with('{') && rest.contains("={type=")
         });
-    (is_schema && (has_old_keys || has_field_map) && !compact_code.contains("typedefs"))
-        .then(|| format!("{shown} defines its fields as a map instead of a list of records"))
+    (has_old_keys || has_field_map) && !compact_code.contains("typedefs")
 }
 
 #[cfg(test)]
@@ -491,7 +507,8 @@ mod tests {
         ));
         assert!(!is_old_style(
             "schema.lua",
-            "return { name = \"x\", fields = { { config = { type = \"record\", fields = {} } } } }\n"
+            "return { name = \"x\", fields = { { config = { type = \"record\", fields = {} } \
+             } } }\n"
         ));
     }
 }

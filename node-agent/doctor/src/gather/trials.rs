@@ -64,6 +64,8 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
             format!("`kong version` failed: {}", output.failure_reason()),
         ));
     }
+
+    // Prefer the installation's own list of bundled plugins to the one that kctl knows.
     let mut dialect = Dialect::of(&output.stdout)?;
     if let Some(distribution) = Distribution::ask(
         &cli,
@@ -76,19 +78,19 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
         dialect.bundled = distribution.bundled;
     }
 
-    let text = output.stdout.trim();
+    Ok((extract_version(&output.stdout).to_owned(), dialect))
+}
+
+/// The output of `kong version` without a label such as `Kong version:`.
+fn extract_version(output: &str) -> &str {
+    let text = output.trim();
     let text = text
         .strip_prefix("Kong")
         .map_or(text, |rest| rest.trim_start_matches([':', ' ']));
-    Ok((
-        text.strip_prefix("version:")
-            .unwrap_or(text)
-            .trim()
-            .to_owned(),
-        dialect,
-    ))
+    text.strip_prefix("version:").unwrap_or(text).trim()
 }
 
+/// What the tests need to know about the node.
 pub struct Trials<'a> {
     pub location: &'a KongLocation,
     pub cli: &'a Cli,
@@ -105,6 +107,8 @@ impl Trials<'_> {
             facts.untested = Some(failure);
             return;
         }
+
+        // Versions of Kong that are restarted for a change are not tested with `kong prepare`.
         if facts.dialect.reload_method == ReloadMethod::Reload {
             (self.progress)("what Kong makes of kong.conf");
             facts.rendered = Some(self.render_conf(facts).await);
@@ -120,15 +124,18 @@ impl Trials<'_> {
             (self.progress)("the database");
             self.check_database(facts, &environment).await;
         }
+
         if facts.dialect.preflight_support == PreflightSupport::None {
             return;
         }
         (self.progress)("the plugins in a scratch Kong");
         self.load_plugins(facts, &environment).await;
         if facts.dialect.preflight_support == PreflightSupport::BootOnDatabase {
+            // Such an old Kong needs the node's database, and has no declarative configuration.
             self.discard_if_database_down(facts);
             return;
         }
+
         (self.progress)("the declarative configuration");
         facts.declarative_error = self.check_declarative_config(facts, &environment).await;
     }
@@ -154,13 +161,14 @@ impl Trials<'_> {
     /// Discards the errors of a scratch Kong that could not reach the node's database. They say
     /// nothing about plugins.
     fn discard_if_database_down(&self, facts: &mut Facts) {
-        let outage = facts.load_failures.iter().flatten().find(|refused| {
-            refused.plugin.is_none() && kong_messages::is_about_database(&refused.failure.message)
+        let outage = facts.load_failures.iter().flatten().find(|load_failure| {
+            load_failure.plugin.is_none()
+                && kong_messages::is_about_database(&load_failure.failure.message)
         });
-        if let Some(refused) = outage {
+        if let Some(load_failure) = outage {
             facts.database.trouble = Some(Failure::new(
                 Code::DATABASE_UNREACHABLE,
-                &refused.failure.message,
+                &load_failure.failure.message,
             ));
             facts.load_failures = None;
         }
@@ -186,6 +194,7 @@ impl Trials<'_> {
             )
             .await?;
         if !output.succeeded() {
+            // Show the node's prefix in Kong's message, not the temporary one.
             let words = output.failure_reason().replace(
                 &*scratch_prefix.to_string_lossy(),
                 &facts.prefix.to_string_lossy(),
@@ -196,6 +205,8 @@ impl Trials<'_> {
         Ok((scratch, env))
     }
 
+    /// Renders kong.conf. That shows which keys Kong knows, and which have other values in the
+    /// node's prefix.
     async fn render_conf(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
         if let Some(Ok(prepared)) = &mut facts.prepared {
@@ -272,6 +283,7 @@ impl Trials<'_> {
         let has_list_variable = LIST_VARIABLES
             .iter()
             .any(|name| environment.contains_key(*name));
+        // Nothing is tested if the list is empty, or cannot be read from the file.
         if conf.unmanaged.is_some() || (conf.names.is_empty() && !has_list_variable) {
             facts.load_failures = Some(Vec::new());
             return;
@@ -281,15 +293,9 @@ impl Trials<'_> {
         let mut environment = environment.clone();
         let mut text = self.file.text.clone();
         while failures.len() < MAX_LOAD_FAILURES {
-            let failure = match boot_scratch_kong(
-                self.location,
-                self.cli,
-                facts,
-                &environment,
-                &text,
-            )
-            .await
-            {
+            let outcome =
+                boot_scratch_kong(self.location, self.cli, facts, &environment, &text).await;
+            let failure = match outcome {
                 Ok(checked) => {
                     facts.untested = checked.into_warning();
                     break;
@@ -341,6 +347,7 @@ impl Trials<'_> {
             .await
     }
 
+    /// Checks that the database answers and has all migrations. Asks the running Kong first.
     async fn check_database(&self, facts: &mut Facts, environment: &Environment) {
         if facts.is_running()
             && let Some(api) = self.env.and_then(|env| self.location.admin_api(env))
@@ -402,6 +409,7 @@ impl Trials<'_> {
         Some(plugin_names(&guarded::read_to_string(&file).ok()?))
     }
 
+    /// Lets Kong parse its declarative file, if it has one and all its plugins load.
     async fn check_declarative_config(
         &self,
         facts: &Facts,
@@ -411,10 +419,11 @@ impl Trials<'_> {
         let file = environment
             .get("KONG_DECLARATIVE_CONFIG")
             .or_else(|| conf.values.get("declarative_config"))?;
-        if facts.database.is_used
-            || file.is_empty()
-            || facts.load_failures.as_ref().is_some_and(|r| !r.is_empty())
-        {
+        let has_load_failures = facts
+            .load_failures
+            .as_ref()
+            .is_some_and(|failures| !failures.is_empty());
+        if facts.database.is_used || file.is_empty() || has_load_failures {
             return None;
         }
         let file = &facts.directory.join(file).to_string_lossy().into_owned();
@@ -424,13 +433,14 @@ impl Trials<'_> {
                 format!("{file} does not exist"),
             ));
         }
+
         let output = self
             .run_with_conf(facts, &["config", "parse", file], environment)
             .await
             .ok()?;
         let is_about_file = ["declarative", "not enabled", "parsing"]
             .iter()
-            .any(|w| output.error_message().contains(w));
+            .any(|phrase| output.error_message().contains(phrase));
         (!output.succeeded() && is_about_file)
             .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, output.failure_reason()))
     }
@@ -478,27 +488,31 @@ fn without_plugin(
     {
         let list = environment.get(*key).cloned().unwrap_or_default();
         let names: Vec<&str> = list.split(',').map(str::trim).collect();
-        let rest: Vec<&str> = names.iter().copied().filter(|n| *n != name).collect();
+        let rest: Vec<&str> = names
+            .iter()
+            .copied()
+            .filter(|listed| *listed != name)
+            .collect();
         let was_listed = rest.len() < names.len();
         environment.insert((*key).to_owned(), format_list(&rest));
         return was_listed.then(|| (environment, text.to_vec()));
     }
+
     let conf = NodeConf::parse(text, grammar).ok()?;
     let names = conf.plugins().ok()?;
-    if names.iter().all(|n| n != name) {
+    if names.iter().all(|listed| listed != name) {
         return None;
     }
-    match (
-        remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl"))),
-        grammar,
-    ) {
+    let edited = remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl")));
+    match (edited, grammar) {
         (Ok(rest), _) => Some((environment, rest)),
-        // The file cannot be edited automatically, or this was its only plugin.
+        // The file cannot be edited automatically, or this was its only plugin. So override its
+        // list with the variable.
         (Err(_), Grammar::Conf(style)) if style.lists == Lists::Plugins => {
             let rest: Vec<&str> = names
                 .iter()
                 .map(String::as_str)
-                .filter(|n| *n != name)
+                .filter(|listed| *listed != name)
                 .collect();
             environment.insert(LIST_VARIABLES[0].into(), format_list(&rest));
             Some((environment, text.to_vec()))
@@ -565,6 +579,7 @@ fn outstanding_migrations(text: &str) -> &str {
     at.map_or(text, |at| &text[at..])
 }
 
+/// Formats the names as a value of `plugins`.
 fn format_list(names: &[&str]) -> String {
     if names.is_empty() {
         "off".to_owned()
@@ -573,6 +588,7 @@ fn format_list(names: &[&str]) -> String {
     }
 }
 
+/// The path from which the names of the doctor's scratch directories are derived.
 fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
     prefix.join("doctor")
 }
@@ -600,7 +616,8 @@ mod tests {
 
     #[test]
     fn only_outstanding_migrations_are_shown() {
-        let text = "Executed migrations:\n  core: 000_base\n\nNew migrations available:\n  foo: 000_base\n";
+        let text = "Executed migrations:\n  core: 000_base\n\n\
+             New migrations available:\n  foo: 000_base\n";
         assert_eq!(
             outstanding_migrations(text),
             "New migrations available:\n  foo: 000_base\n"
@@ -610,8 +627,14 @@ mod tests {
 
     #[test]
     fn plugin_names_are_read_from_an_export() {
-        let text = "_format_version: '3.0'\nservices:\n- name: web\n  host: x\nplugins:\n- config:\n    name: inner\n  name: golden\n  \
-                    enabled: false\n- name: \"acl\"\n  tags: ~\nroutes:\n- name: r\n";
+        let text = "_format_version: '3.0'\n\
+             services:\n\
+             - name: web\n  host: x\n\
+             plugins:\n\
+             - config:\n    name: inner\n  name: golden\n  enabled: false\n\
+             - name: \"acl\"\n  tags: ~\n\
+             routes:\n\
+             - name: r\n";
         let names: Vec<String> = plugin_names(text).into_iter().collect();
         assert_eq!(names, ["acl", "golden"]);
     }

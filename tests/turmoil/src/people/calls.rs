@@ -1,4 +1,6 @@
-//! The user's calls to the leader, repeated until there is an answer.
+//! The gRPC calls of a simulated user. Members crash and leaders change during a run, so the user
+//! follows redirections and tries other members. Installs and removals are repeated until there is
+//! an answer.
 
 use std::time::Duration;
 
@@ -48,6 +50,8 @@ impl Person {
                 Err(_) => Err((Fault::new(Code::UNREACHABLE, "no answer in time"), None)),
             }
         };
+        // After a failure, turn to the leader that the member has named, or else to the next
+        // member.
         answer.await.map_err(|(fault, leader_hint)| {
             self.failed_calls += 1;
             self.leader =
@@ -71,10 +75,11 @@ impl Person {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(fault) => fault,
             };
-            if !matches!(
+            let is_outage = matches!(
                 fault.code.as_str(),
                 "UNREACHABLE" | "NOT_LEADER" | "NO_QUORUM"
-            ) {
+            );
+            if !is_outage {
                 rejections += 1;
                 self.world().log(format!("{}: told {fault}", self.plugin));
             }
@@ -91,6 +96,8 @@ impl Person {
         }
     }
 
+    /// Uploads the package and starts its install. Returns the operation's id, unless it is
+    /// rejected.
     pub(super) async fn install(
         &mut self,
         package: &Package,
@@ -106,6 +113,7 @@ impl Person {
         if sent.await?.is_none() {
             return Ok(None);
         }
+
         let request = InstallRequest {
             request_id,
             plugin: self.plugin.to_string(),
@@ -123,9 +131,13 @@ impl Person {
             let request = request.clone();
             async move { PluginServiceClient::new(channel).install(request).await }
         });
-        Ok(accepted.await?.and_then(|a| a.operation).map(|o| o.id))
+        Ok(accepted
+            .await?
+            .and_then(|answer| answer.operation)
+            .map(|operation| operation.id))
     }
 
+    /// Starts the plugin's removal. Returns the operation's id, unless it is rejected.
     pub(super) async fn remove(&mut self, request_id: String) -> Result<Option<String>, Violation> {
         let faults_stopped = self.world().faults_stopped;
         let request = RemoveRequest {
@@ -143,7 +155,10 @@ impl Person {
             let request = request.clone();
             async move { PluginServiceClient::new(channel).remove(request).await }
         });
-        Ok(accepted.await?.and_then(|a| a.operation).map(|o| o.id))
+        Ok(accepted
+            .await?
+            .and_then(|answer| answer.operation)
+            .map(|operation| operation.id))
     }
 
     fn intervention_request(&mut self, id: &str) -> StepInRequest {
@@ -176,7 +191,7 @@ impl Person {
         let answer = self
             .call(|channel| async { OperationServiceClient::new(channel).abort(request).await })
             .await;
-        let outcome = answer.map_or_else(|fault| fault.code.into(), |v| v.phase);
+        let outcome = answer.map_or_else(|fault| fault.code.into(), |view| view.phase);
         self.world()
             .log(format!("{}: abort: {outcome}", self.plugin));
     }

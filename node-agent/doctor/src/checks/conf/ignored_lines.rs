@@ -9,32 +9,33 @@ use crate::{Facts, Finding, LineEdit, Repair};
 
 /// Finds settings without a `=`, or with a key in another spelling.
 pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+    let settings = conf.text.iter().flat_map(|text| text.ignored_settings());
     let path = facts.conf_path.display();
-    let ignored = conf.text.iter().flat_map(|text| text.ignored_settings());
-    ignored
-        .map(|line| {
-            let key = &line.key;
-            let number = line.line_number();
-            let shown = line.masked_line();
-            let message = format!(
-                "Kong ignores `{key}` in line {number} of {path}: {}",
-                line.reason
-            );
-            let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
-                .about(key)
-                .detail(format!("`{shown}` is not in effect"))
-                .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
-            let edits = replace_lines(&line.lines, line.corrected_line());
-            if line.value.is_empty() {
-                finding
-            } else if conf.values.contains_key(key) {
-                // The right key is set too, so the user has to say which of the two counts.
-                finding.repair_with_consent(edits)
-            } else {
-                finding.repair(edits)
-            }
-        })
-        .collect()
+    let mut findings = Vec::new();
+    for setting in settings {
+        let key = &setting.key;
+        let number = setting.line_number();
+        let shown = setting.masked_line();
+        let message = format!(
+            "Kong ignores `{key}` in line {number} of {path}: {}",
+            setting.reason
+        );
+        let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
+            .about(key)
+            .detail(format!("`{shown}` is not in effect"))
+            .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
+
+        let edits = replace_lines(&setting.lines, setting.corrected_line());
+        findings.push(if setting.value.is_empty() {
+            finding
+        } else if conf.values.contains_key(key) {
+            // The right key is set too, so the user has to say which of the two counts.
+            finding.repair_with_consent(edits)
+        } else {
+            finding.repair(edits)
+        });
+    }
+    findings
 }
 
 /// Finds keys that are set on several lines. Kong uses only the last one.
@@ -45,6 +46,7 @@ pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
         .collect()
 }
 
+/// Reports what is lost with the earlier lines. Offers a repair only if the values can be merged.
 fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) -> Option<Finding> {
     let path = facts.conf_path.display();
     let key = &duplicate.key;
@@ -52,12 +54,15 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
     let (last, earlier) = duplicate.settings.split_last()?;
     let numbers = duplicate.line_numbers();
     let message = format!(
-        "`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {effective_line}"
+        "`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line \
+         {effective_line}"
     );
     let mut finding = Finding::warning(Code::CONF_KEY_TWICE, message);
 
     // The values of all lines in one, for the keys whose values can be merged.
     let merged_value = duplicate.merged_value();
+
+    // Name the plugins that Kong misses because of the ignored lines.
     if key == facts.plugins_key() {
         let effective_names = intended_names(&last.value);
         let mut ignored_names = merged_value
@@ -97,6 +102,7 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
                 .as_ref()
                 .map(|text| text.line_with(key, &value))
                 .unwrap_or_default();
+            // The last setting may span several lines, which the merged value replaces.
             for number in last.lines.clone() {
                 let replacement = if number == effective_line {
                     Some(line.clone())

@@ -64,8 +64,8 @@ pub fn generate() -> Result<String, String> {
 
             variants += &format!("#[doc = {means:?}] {code} = {code:?},\n");
             entries += &format!(
-                "Entry {{ code: Code::{code}, class: Class::{class}, topic: {topic}, family: {family:?}, means: {means:?}, \
-                 why: {why:?}, todo: {todo:?} }},\n"
+                "Entry {{ code: Code::{code}, class: Class::{class}, topic: {topic}, \
+                 family: {family:?}, means: {means:?}, why: {why:?}, todo: {todo:?} }},\n"
             );
         }
     }

@@ -63,6 +63,7 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
         }],
         ..StatusView::default()
     };
+
     let found = find_problems(&view);
     let codes_and_nodes: Vec<_> = found
         .iter()
@@ -177,6 +178,8 @@ fn plugins_installed_by_hand_are_counted_over_all_nodes() {
         ),
         node_with("b", vec![found("stamp", "1.1.0", false, "")]),
     ];
+
+    // kctl placed `quota`, as its method shows, so only `stamp` counts.
     let view = StatusView {
         nodes,
         ..StatusView::default()

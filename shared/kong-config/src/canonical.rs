@@ -112,7 +112,7 @@ fn canonical_value(field: &Field, value: &Value) -> Value {
             .iter()
             .map(|(key, value)| (key.clone(), canonical_value(field, value)))
             .collect(),
-        (_, Value::Number(number)) => self::canonical_number(number),
+        (_, Value::Number(number)) => canonical_number(number),
         _ => value.clone(),
     }
 }

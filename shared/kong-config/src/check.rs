@@ -76,11 +76,13 @@ impl Checker {
             AliasTarget::Ignored => return,
             AliasTarget::Unknown => {
                 let message = format!(
-                    "`{path}` is an old name, and Kong does not say what replaced it; use the new name"
+                    "`{path}` is an old name, and Kong does not say what replaced it; \
+                     use the new name"
                 );
                 return self.report(Code::CONFIG_FIELD_UNKNOWN, path, message);
             }
         };
+
         for new in paths {
             let Some(field) = record.field_at(new) else {
                 continue;
@@ -119,9 +121,11 @@ impl Checker {
 
     fn check_value(&mut self, field: &Field, value: &Value, path: &str) {
         // Null, a mask and a reference to a vault can stand for a value of every type.
-        if value.is_null() || is_masked(value) || field.referenceable && is_vault_reference(value) {
+        let is_from_vault = field.referenceable && is_vault_reference(value);
+        if value.is_null() || is_masked(value) || is_from_vault {
             return;
         }
+
         // Lua has one type for lists and maps: Kong accepts an empty one for the other.
         let is_empty = value.as_array().is_some_and(Vec::is_empty)
             || value.as_object().is_some_and(Map::is_empty);
@@ -159,6 +163,7 @@ fn find_type_mismatch(kind: &Kind, value: &Value) -> Option<&'static str> {
             "an integer",
             value.as_f64().is_some_and(|number| number.fract() == 0.0),
         ),
+        // The caller has already accepted the collections that fit.
         Kind::Array(_) | Kind::Set(_) => ("a list", false),
         Kind::Map(_) | Kind::Record(_) => ("a map", false),
         Kind::Any => ("", true),
@@ -255,7 +260,10 @@ mod tests {
 
     #[test]
     fn values_that_kong_accepts_are_fine() {
-        let fine = json!({"minute": null, "redis": {"port": 1.0, "password": "{vault://env/p}", "username": "****"}});
+        let fine = json!({
+            "minute": null,
+            "redis": {"port": 1.0, "password": "{vault://env/p}", "username": "****"}
+        });
         assert_eq!(findings_for("rate-limiting", fine), []);
         assert_eq!(
             findings_for("shapes", json!({"headers": [], "methods": {}, "queue": []})),

@@ -155,6 +155,7 @@ pub fn read(
     let names: Arc<[String]> = files.iter().map(|source| source.name.to_owned()).collect();
     let mut entries = Vec::new();
     for plugin_node in &entities.plugins {
+        // A file could exhaust the memory with a long tag that thousands of plugins inherit.
         if let Err(error) =
             budget.charge_copies(budget::weight(inherited_bytes(plugin_node, &header)))
         {

@@ -20,7 +20,7 @@ pub struct Request {
     pub consumer_groups: Vec<String>,
 }
 
-/// Positions in the given list.
+/// The configurations that match a request, as indexes into the scopes given to [`effective`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effective {
     pub winner: usize,
@@ -63,7 +63,8 @@ pub fn effective(scopes: &[Scope], request: &Request) -> Option<Effective> {
     })
 }
 
-/// How specific a matching scope is; lower wins.
+/// Ranks a scope by its place in [`PRECEDENCE`], then by the place of its consumer group among the
+/// request's. Lower wins. `None` if the scope does not match the request.
 fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
     let matches =
         |wanted: &Option<String>, given: &Option<String>| wanted.is_none() || wanted == given;
@@ -79,6 +80,7 @@ fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
     let does_match = matches(&scope.service, &request.service)
         && matches(&scope.route, &request.route)
         && matches(&scope.consumer, &request.consumer);
+
     let parts: Vec<ScopeKind> = scope.parts().map(|(part, _)| part).collect();
     let rank = PRECEDENCE
         .iter()
@@ -90,6 +92,7 @@ fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
 mod tests {
     use super::*;
 
+    /// Each letter limits the scope: `s`ervice, `r`oute, `c`onsumer, consumer `g`roup.
     fn scope(parts: &str) -> Scope {
         let id = |part: char| parts.contains(part).then(|| part.to_string());
         Scope {

@@ -1,4 +1,5 @@
-//! What the control plane asks the agent that can reach a Kong, and the answer.
+//! The messages with which the control plane asks an agent to compare plugin configurations with
+//! its Kong.
 //!
 //! The control plane stores a [`ConfigSet`] for each group. A [`Request`] changes it. Only the
 //! agent knows the objects that names refer to and the schemas, so the agent combines the two and
@@ -69,7 +70,8 @@ pub fn row_digest(row: &Value) -> u64 {
 }
 
 impl KongSnapshot {
-    /// Adds a row of `GET /plugins`. It drops the dates, and the defaults, which are most of a row.
+    /// Adds a row of `GET /plugins`. To save memory, it drops the timestamps and the default
+    /// values, which are most of a row.
     pub fn add_row(&mut self, row: &Value) {
         self.digest = self.digest.wrapping_add(row_digest(row));
         let schema = row
@@ -95,7 +97,7 @@ impl KongSnapshot {
         self.rows.extend(Row::new(Value::Object(fields)));
     }
 
-    /// Adds these to the secret fields that the schemas mark.
+    /// Adds these paths, by plugin, to the secret fields that the schemas mark.
     pub fn mark_secret(&mut self, fields: &BTreeMap<String, BTreeSet<String>>) {
         for (plugin, paths) in fields {
             if let Some(schema) = self.schemas.get_mut(plugin) {
@@ -127,6 +129,7 @@ pub struct Request {
 pub struct Question {
     pub stored: ConfigSet,
     pub request: Request,
+    /// Also list all configurations.
     pub list: Option<Listing>,
     /// Paths of secret fields that the schemas do not mark, by plugin; see [`crate::secret`].
     #[serde(default)]
@@ -151,12 +154,14 @@ pub struct Listing {
     pub request: Option<Scope>,
 }
 
+/// The agent's reply to a [`Question`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
     /// Entries of the request have their position as number; stored entries follow.
     pub comparison: Comparison,
     /// The set as the request changes it.
     pub set: ConfigSet,
+    /// Empty unless the question has a [`Listing`].
     pub listed: Vec<ListedConfig>,
     /// Secret fields of the question that their plugins do not have.
     #[serde(default)]
@@ -179,6 +184,7 @@ pub struct ListedConfig {
     pub effective: Option<bool>,
 }
 
+/// How a configuration in Kong compares with the one that kctl has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
     /// kctl does not manage it.
@@ -202,6 +208,8 @@ impl Question {
             .chain(&self.request.entries)
             .collect();
         needs.plugins.extend(self.secrets.keys().cloned());
+
+        // Consumers are also named by an earlier revision, and by the request of a listing.
         let earlier_scopes = self.request.parents.iter().flat_map(Parents::values);
         let scopes = self
             .list

@@ -63,7 +63,7 @@ fn fit_value(field: &Field, value: &mut Value, path: &[String]) -> Vec<Dropped> 
     }
 }
 
-/// Adds the values of `former` whose fields the schema lacks to `config`, which replaces it.
+/// When `config` replaces `former`, copies the values whose fields the schema lacks into `config`.
 pub fn carry_over(schema: &Schema, former: &Map<String, Value>, config: &mut Map<String, Value>) {
     carry_record(&schema.config, former, config);
 }
@@ -74,12 +74,14 @@ fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<St
         .filter(|(name, _)| !record.aliases.contains_key(*name))
     {
         match (record.fields.get(name), given.get_mut(name)) {
+            // A known field may have unknown ones nested in it.
             (Some(field), Some(new)) => carry_value(field, old, new),
+            // The schema lacks this field.
             (None, None) => {
                 given.insert(name.clone(), old.clone());
             }
-            // A record that had only such values looks like its default, so `config set` leaves it
-            // out.
+            // If only its unknown fields distinguish a record from its default, `config set` leaves
+            // the whole record out.
             (Some(field), None)
                 if has_unknown_fields(field, old)
                     && canonical_field(field, old) == default_value(field) =>
@@ -161,6 +163,8 @@ pub struct Loss {
 /// What a configuration for the schema `from` loses with the schema `to`.
 pub fn find_losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Loss> {
     let secrets = Secrets::new(Some(from));
+    // Minimizing removes the defaults and canonicalizing adds them, so a loss that only the second
+    // form has is a default.
     let non_default_losses = fit(to, &mut minimize(from, config));
     let mut losses = Vec::new();
     for Dropped { path, mut value } in fit(to, &mut canonicalize(from, config)) {
@@ -235,11 +239,17 @@ mod tests {
             let mut fitted = whole.clone();
             fit(&narrow_schema, &mut fitted);
             prop_assert_eq!(check(&narrow_schema, &fitted), []);
-            prop_assert_eq!(canonicalize(&narrow_schema, &fitted), canonicalize(&narrow_schema, &whole));
+            prop_assert_eq!(
+                canonicalize(&narrow_schema, &fitted),
+                canonicalize(&narrow_schema, &whole)
+            );
 
             let mut rewritten = minimize(&narrow_schema, &fitted);
             carry_over(&narrow_schema, &whole, &mut rewritten);
-            prop_assert_eq!(canonicalize(&wide_schema(), &rewritten), canonicalize(&wide_schema(), &whole));
+            prop_assert_eq!(
+                canonicalize(&wide_schema(), &rewritten),
+                canonicalize(&wide_schema(), &whole)
+            );
         }
     }
 

@@ -2,7 +2,7 @@
 //! no IO and no clock.
 //!
 //! ```text
-//! deck file ──▶ file ──▶ Entry ─┐
+//! decK file ──▶ deck ──▶ Entry ─┐
 //!                               ├─▶ compare ──▶ Comparison ──▶ order ──▶ writes
 //! Admin API ─▶ schema, rows ────┘
 //! ```

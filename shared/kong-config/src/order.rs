@@ -1,4 +1,4 @@
-//! Orders writes so that Kong never rejects one with a conflict.
+//! Orders the writes of plugin configurations so that Kong never rejects one with a conflict.
 //!
 //! Kong allows each id, each instance name, and each combination of plugin and scope only once. So
 //! an entity that gives up one of them is written before the entity that takes it. Otherwise
@@ -150,6 +150,7 @@ impl Sorter<'_> {
         blocking_update
     }
 
+    /// Appends the request for a change. `state` is `Written`, or `Nameless` to break a cycle.
     fn write(&mut self, index: usize, state: State) {
         if self.state[index] == State::Written {
             return;

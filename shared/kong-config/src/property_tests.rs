@@ -91,7 +91,11 @@ fn configs(entries: &[Entry]) -> impl Iterator<Item = (&str, Value)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn canonicalizing_is_idempotent_and_undoes_minimizing((entries, _) in two_entry_sets()) {
@@ -162,7 +166,9 @@ proptest! {
     /// Entities are identified by plugin and scope. One may be missing for a moment if its id
     /// changes, or lack its instance name while that moves from another entity.
     #[test]
-    fn every_entity_is_in_its_old_or_new_state_after_each_write((first, second) in two_entry_sets()) {
+    fn every_entity_is_in_its_old_or_new_state_after_each_write(
+        (first, second) in two_entry_sets(),
+    ) {
         let mut fixture = Fixture::new();
         fixture.apply(&first)?;
         let changes = fixture.compare(second.iter().enumerate()).changes;
@@ -181,7 +187,8 @@ proptest! {
             let present = by_scope(&fixture.kong);
             for (scope, entity) in &present {
                 let is_new = new.get(scope).is_some_and(|new| is_same_or_nameless(entity, new));
-                prop_assert!(is_new || old.get(scope) == Some(entity), "{scope} has a third state: {entity:?}");
+                let is_old = old.get(scope) == Some(entity);
+                prop_assert!(is_new || is_old, "{scope} has a third state: {entity:?}");
             }
             for scope in old.keys().filter(|scope| new.contains_key(*scope)) {
                 if !present.contains_key(scope) {

@@ -316,15 +316,26 @@ mod tests {
 
     use super::*;
 
+    const SERVICE_ID: &str = "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1";
+    const SERVICE_WITHOUT_ROUTES_ID: &str = "5ec26538-a870-4d97-a82e-0e6309075117";
+    const ROUTE_ID: &str = "90f2a524-66a2-4ceb-93ea-c05dac1375b1";
+    const BOB_ID: &str = "ff881140-69f6-4ad7-b5d5-c200d8cb7f46";
+
     fn objects() -> Objects {
         // Rows of Kong 3.9.1, shortened.
         serde_json::from_value(json!({
-            "services": [{"id": "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1", "name": "s1", "port": 80, "tags": null},
-                {"id": "5ec26538-a870-4d97-a82e-0e6309075117", "name": null}],
-            "routes": [{"id": "90f2a524-66a2-4ceb-93ea-c05dac1375b1", "name": "r1", "protocols": ["http", "https"],
-                "service": {"id": "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1"}}],
-            "consumers": [{"id": "ff881140-69f6-4ad7-b5d5-c200d8cb7f46", "username": "bob", "custom_id": null},
-                {"id": "cd175bd4-4e7c-4a91-8707-cb8901d9463b", "username": "ff881140-69f6-4ad7-b5d5-c200d8cb7f46"}]
+            "services": [
+                {"id": SERVICE_ID, "name": "s1", "port": 80, "tags": null},
+                {"id": SERVICE_WITHOUT_ROUTES_ID, "name": null}
+            ],
+            "routes": [{
+                "id": ROUTE_ID, "name": "r1", "protocols": ["http", "https"],
+                "service": {"id": SERVICE_ID}
+            }],
+            "consumers": [
+                {"id": BOB_ID, "username": "bob", "custom_id": null},
+                {"id": "cd175bd4-4e7c-4a91-8707-cb8901d9463b", "username": BOB_ID}
+            ]
         }))
         .unwrap()
     }
@@ -333,9 +344,11 @@ mod tests {
     fn a_reference_is_a_name_or_an_id() {
         let objects = objects();
         let index = Index::new(&objects);
-        let id = "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1";
-        assert_eq!(index.find(ScopeKind::Service, "s1"), Ok(id));
-        assert_eq!(index.find(ScopeKind::Service, &id.to_uppercase()), Ok(id));
+        assert_eq!(index.find(ScopeKind::Service, "s1"), Ok(SERVICE_ID));
+        assert_eq!(
+            index.find(ScopeKind::Service, &SERVICE_ID.to_uppercase()),
+            Ok(SERVICE_ID)
+        );
         assert_eq!(
             index.find(ScopeKind::Route, "s1"),
             Err(ResolveError::Unknown)
@@ -349,8 +362,7 @@ mod tests {
     #[test]
     fn a_name_that_is_the_id_of_another_object_is_ambiguous() {
         let objects = objects();
-        let matches =
-            Index::new(&objects).find(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46");
+        let matches = Index::new(&objects).find(ScopeKind::Consumer, BOB_ID);
         assert!(matches!(matches, Err(ResolveError::Ambiguous(ids)) if ids.len() == 2));
     }
 
@@ -364,21 +376,9 @@ mod tests {
             index.protocols(&scope)
         };
         let http = Some(BTreeSet::from(["http", "https"]));
-        assert_eq!(
-            scope(ScopeKind::Route, "90f2a524-66a2-4ceb-93ea-c05dac1375b1"),
-            http
-        );
-        assert_eq!(
-            scope(ScopeKind::Service, "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1"),
-            http
-        );
-        assert_eq!(
-            scope(ScopeKind::Service, "5ec26538-a870-4d97-a82e-0e6309075117"),
-            None
-        );
-        assert_eq!(
-            scope(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46"),
-            None
-        );
+        assert_eq!(scope(ScopeKind::Route, ROUTE_ID), http);
+        assert_eq!(scope(ScopeKind::Service, SERVICE_ID), http);
+        assert_eq!(scope(ScopeKind::Service, SERVICE_WITHOUT_ROUTES_ID), None);
+        assert_eq!(scope(ScopeKind::Consumer, BOB_ID), None);
     }
 }

@@ -125,6 +125,7 @@ impl Secrets {
         masked != *body
     }
 
+    /// Appends the secret strings and numbers in `value`, which lies at `path`, to `secrets`.
     fn collect_secret_values(&self, path: &[String], value: &Value, secrets: &mut Vec<String>) {
         match value {
             Value::Object(map) => {

@@ -1,4 +1,5 @@
-//! Detects the kind of an archive by its first bytes, and turns read errors into messages.
+//! Reads a zip, tar or tar.gz with a plugin's sources into a [`Tree`]. The first bytes tell the
+//! kind. This file also has the errors that the zip and tar readers share.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
@@ -10,6 +11,7 @@ use super::error::{packing_error, quote_name};
 use super::tree::Tree;
 use super::{tar, zip};
 
+/// Bytes of a tar header.
 const BLOCK: usize = 512;
 /// The set-user-id and set-group-id bits of a Unix mode.
 pub(super) const SET_ID_BITS: u32 = 0o6000;
@@ -44,7 +46,8 @@ pub(super) fn read<R: Read + Seek>(
             };
             let mut first_block = [0; BLOCK];
             let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, ""))?;
-            if len < BLOCK || !(tar::is_header(&first_block) || first_block == [0; BLOCK]) {
+            let is_empty_tar = first_block == [0; BLOCK];
+            if len < BLOCK || !(tar::is_header(&first_block) || is_empty_tar) {
                 return Err(packing_error(
                     Code::NOT_AN_ARCHIVE,
                     "the compressed content is not a tar",
@@ -120,6 +123,7 @@ pub(super) struct BoundedReader<'a, R> {
 impl<R: Read> Read for BoundedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if *self.left == 0 {
+            // Input that ends exactly at the limit is fine.
             return match self.inner.read(&mut [0])? {
                 0 => Ok(0),
                 _ => Err(io::ErrorKind::FileTooLarge.into()),

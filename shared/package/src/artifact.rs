@@ -40,6 +40,7 @@ pub(super) fn split_ustar_path(path: &str) -> Option<(&str, &str)> {
     (at <= PREFIX_FIELD_LEN).then(|| (&path[..at], &path[at + 1..]))
 }
 
+/// The path in the artifact of one of the plugin's own files.
 pub(super) fn full_path(plugin: &PluginName, path: &str) -> String {
     format!("kong/plugins/{plugin}/{path}")
 }
@@ -123,6 +124,7 @@ impl Package {
             Ok(())
         })?;
 
+        // The outline has no content for its executables, so put that back.
         for (path, bytes) in executables {
             if let Some(file) = package
                 .files
@@ -135,8 +137,9 @@ impl Package {
         Ok(package)
     }
 
-    /// Checks an artifact like [`Self::from_artifact`], but keeps only the entries of its
-    /// executables. So the memory does not grow with their size.
+    /// Checks an artifact like [`Self::from_artifact`], and returns its *outline*: a package whose
+    /// executables (of a plugin in Go) have a path, size and digest, but no content. So the memory
+    /// does not grow with their size.
     ///
     /// # Errors
     /// As [`Self::from_artifact`].
@@ -151,6 +154,8 @@ impl Package {
     /// Also those of `sink`.
     pub fn outline_with(mut artifact: impl Read, sink: ExecutableSink<'_>) -> Result<Self, Fault> {
         let read_error = |e| archive::read_error(&e, "");
+
+        // The first header tells whether the plugin is in Go or in Lua.
         let mut bytes = Vec::new();
         artifact
             .by_ref()

@@ -1,4 +1,5 @@
-//! Checks that every release must pass, whatever it was made from.
+//! Checks the files of a plugin before they become a release: their number, sizes and paths, and
+//! that none is compiled Lua. The same checks apply to directories, archives and artifacts.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ use super::{artifact, go, path, tree};
 /// How LuaJIT and Lua begin a compiled chunk (the next byte tells them apart).
 const BYTECODE_MAGIC: &[u8] = b"\x1bL";
 
+/// Checks the plugin's own files, each given as its path below `kong/plugins/NAME` and its content.
 pub(super) fn check_plugin_files(
     plugin: &PluginName,
     files: &[(String, Vec<u8>)],
@@ -31,6 +33,7 @@ pub(super) fn check_plugin_files(
             format!("{plugin} has neither handler.lua nor schema.lua"),
         ));
     }
+
     check_totals(files.iter().map(|(_, bytes)| bytes))?;
     for (file, bytes) in files {
         check_file(file, bytes)?;
@@ -59,6 +62,7 @@ pub(super) fn check_extra_modules(
     if extras.is_empty() {
         return Ok(());
     }
+
     check_totals(
         package
             .files
@@ -69,6 +73,7 @@ pub(super) fn check_extra_modules(
     for (file, bytes) in extras {
         check_extra_module(file, bytes)?;
     }
+
     // Includes the plugin's own files: directories that both have must not differ in case either.
     let plugin_paths: Vec<String> = package
         .files
@@ -144,6 +149,7 @@ fn check_collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), F
     // By lower-case path: its original spelling, and whether it is a file.
     let mut seen: BTreeMap<String, (&str, bool)> = BTreeMap::new();
     for file in files {
+        // Visit `a`, `a/b` and `a/b/c.lua` for the file `a/b/c.lua`.
         let ends = file
             .match_indices('/')
             .map(|(at, _)| at)

@@ -50,6 +50,7 @@ impl Package {
         settings.retain(|old| !additions.iter().any(|new| new.contradicts(old)));
         settings.extend(additions.iter().cloned());
         normalize_settings(&mut settings)?;
+        // Rewriting the file without need could change the release's digest.
         if settings == self.nginx_settings()? {
             return Ok(self);
         }
@@ -147,7 +148,8 @@ mod tests {
         assert_eq!(package(None).nginx_settings(), Ok(vec![]));
         assert_eq!(package(Some("")).nginx_settings(), Ok(vec![]));
 
-        let text = "[nginx]\nnginx_http_lua_shared_dict = [\"b 1m\", \"a 1m\"]\nnginx_http_etag = \"off\"\n";
+        let text = "[nginx]\nnginx_http_lua_shared_dict = [\"b 1m\", \"a 1m\"]\n\
+            nginx_http_etag = \"off\"\n";
         let declared = package(Some(text));
         let settings_of = |p: &Package| {
             p.nginx_settings()

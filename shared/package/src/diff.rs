@@ -49,11 +49,13 @@ pub struct FileChange {
 }
 
 impl FileChange {
+    /// The file's line in a summary, such as `  + resty/jwt.lua`.
     pub fn line(&self) -> String {
         format!("  {} {}\n", self.change.sign(), self.path)
     }
 }
 
+/// The files that were added, removed or changed from `old` to `new`, sorted by path.
 pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
     let old = files_by_path(old);
     let new = files_by_path(new);
@@ -78,6 +80,7 @@ pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
 }
 
 fn files_by_path(package: &Package) -> BTreeMap<String, &PackagedFile> {
+    // `installed_files` has the same order: the plugin's files, then the extra modules.
     package
         .installed_files()
         .map(|(path, _)| path)

@@ -109,6 +109,7 @@ fn sorted_entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Fault> {
 /// more likely part of a library.
 fn read_ignored_dirs(mut pending: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
     pending.sort_by_key(|(_, tree_path)| tree_path.iter().filter(|byte| **byte == b'/').count());
+    // Walk depth first, and give up silently after `MAX_ENTRIES` entries.
     for _ in 0..MAX_ENTRIES {
         let Some((disk_path, tree_path)) = pending.pop() else {
             return;
@@ -136,6 +137,7 @@ fn read_ignored_dirs(mut pending: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
     }
 }
 
+/// Adds one file to the tree. Reads its content only if it may be the plugin's.
 fn read_file(
     file: &Path,
     tree_path: &[u8],

@@ -66,29 +66,36 @@ fn default_hint(code: &Code) -> &'static str {
             "leave the library out and install it on the nodes without kctl"
         }
         Code::DECLARATION_INVALID => {
-            "correct kctl.toml, for example:  [nginx]  nginx_http_lua_shared_dict = \"my_cache 10m\""
+            "correct kctl.toml, for example:  \
+             [nginx]  nginx_http_lua_shared_dict = \"my_cache 10m\""
         }
         Code::NO_PLUGIN_FOUND => {
-            "a plugin is `kong/plugins/NAME/handler.lua` with `schema.lua` beside it; spec/ and test/ are ignored"
+            "a plugin is `kong/plugins/NAME/handler.lua` with `schema.lua` beside it; \
+             spec/ and test/ are ignored"
         }
         Code::NAME_UNKNOWN => {
             "set it with --name, or use the layout `kong/plugins/NAME/handler.lua`"
         }
         Code::VERSION_INVALID => "1 to 64 letters, digits, `.`, `_`, `+`, `-`",
         Code::ROCKSPEC_INVALID | Code::ROCKSPEC_ENDLESS => {
-            "correct the rockspec (`luarocks lint` checks it too), or pack the files without it: --ignore-rockspec"
+            "correct the rockspec (`luarocks lint` checks it too), or pack the files without it: \
+             --ignore-rockspec"
         }
         Code::ROCKSPEC_MODULE_MISSING => {
-            "correct build.modules or add the file, or pack the files without the rockspec: --ignore-rockspec"
+            "correct build.modules or add the file, or pack the files without the rockspec: \
+             --ignore-rockspec"
         }
         Code::ROCKSPEC_NAME_MISMATCH => {
-            "rename the rockspec or correct its fields, or pack the files without it: --ignore-rockspec"
+            "rename the rockspec or correct its fields, or pack the files without it: \
+             --ignore-rockspec"
         }
         Code::ROCKSPEC_BUILD_TYPE => {
-            "build it on this machine with --allow-build; or, if the Lua files are enough, pack them without the rockspec: --ignore-rockspec"
+            "build it on this machine with --allow-build; or, if the Lua files are enough, \
+             pack them without the rockspec: --ignore-rockspec"
         }
         Code::ROCKSPEC_HOOKS => {
-            "kctl does not run hooks; if the Lua files are enough, pack them without the rockspec: --ignore-rockspec"
+            "kctl does not run hooks; if the Lua files are enough, \
+             pack them without the rockspec: --ignore-rockspec"
         }
         Code::FILE_CHANGED => "run the command again while nothing writes to the directory",
         _ => "",

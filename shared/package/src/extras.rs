@@ -46,14 +46,19 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
             format!("{} {why}", quote_name(file)),
         ))
     };
+
     path::normalize(file.as_bytes())?;
     if !file.ends_with(".lua") {
         return invalid("is not a Lua module");
     }
     let is_in_plugin_dir = file.starts_with(&format!("kong/plugins/{plugin}/"));
-    if is_in_plugin_dir || path::is_hidden(file) || file.trim_end_matches(".lua").contains('.') {
+    // Lua would read a dot in the name as a directory separator.
+    let has_dot_in_name = file.trim_end_matches(".lua").contains('.');
+    if is_in_plugin_dir || path::is_hidden(file) || has_dot_in_name {
         return invalid("cannot be a module beside the plugin");
     }
+
+    // Another `kong/plugins/NAME` may hold shared modules, but no plugin.
     if let Some(place) = path::split_at_lua_root(file) {
         if is_bundled(place.name) {
             let message = format!(
@@ -126,6 +131,7 @@ pub fn add_dependencies(
         .map(|(path, module)| (path, module.bytes))
         .collect();
     let mut package = package.with_extras(extras)?;
+    // `with_extras` regenerates a version that starts with `0.0.0-`, even if the user chose it.
     if let Some(version) = &options.version {
         package.version.clone_from(version);
     }
@@ -138,6 +144,7 @@ struct SourcedModule {
     source: String,
 }
 
+/// Reads the modules of one dependency. `name` identifies it in errors.
 fn read_dependency(
     dependency: &Path,
     name: &str,

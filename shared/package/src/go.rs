@@ -46,6 +46,7 @@ pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> R
     require_executable(plugin, files.iter().map(|(path, _)| path))
 }
 
+/// Checks a file against the size limit of its kind, and rejects files of any other kind.
 fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
     match Architecture::of_executable(plugin, path) {
         Some(_) => check_size_limit(path, size, MAX_EXECUTABLE),
@@ -75,7 +76,8 @@ fn check_size_limit(path: &str, size: u64, limit: u64) -> Result<(), Fault> {
         .hint("build it without symbols: go build -ldflags='-s -w'"))
 }
 
-/// Of an executable, `bytes` may be only the beginning.
+/// Checks that the dump describes this plugin, and that an executable is built for the architecture
+/// in its path. The first [`HEAD_LEN`] bytes of an executable are enough.
 fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fault> {
     if path == DUMP_FILE {
         let dump =
@@ -170,6 +172,7 @@ fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(Stri
     }
 }
 
+/// Reads, checks and hashes the content of one file of an artifact.
 fn read_file(
     plugin: &PluginName,
     path: String,
@@ -194,7 +197,8 @@ fn read_file(
     check_content(plugin, &path, &bytes)?;
 
     if is_executable {
-        sink(&path, &mut std::mem::take(&mut bytes).chain(&mut content))?;
+        let head = std::mem::take(&mut bytes);
+        sink(&path, &mut head.chain(&mut content))?;
         // The digest must also cover what the sink did not read.
         io::copy(&mut content, &mut io::sink()).map_err(|e| read_error(&e, &path))?;
     }

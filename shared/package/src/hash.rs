@@ -23,7 +23,8 @@ const MAX_DEPTH: usize = 128;
 /// "kctl release 1\n"
 /// u64 length of the plugin's name, name
 /// u64 number of files
-/// for each file, sorted by path (bytewise):  u64 length of the path, path, 32 bytes SHA-256 of the content, u64 size
+/// for each file, sorted by path (bytewise):
+///     u64 length of the path, path, 32 bytes SHA-256 of the content, u64 size
 /// ```
 ///
 /// All numbers are big-endian. Each length precedes its data, so no two lists share an encoding.
@@ -75,9 +76,9 @@ fn hash_list(hasher: &mut Sha256, mut files: Vec<&FileEntry>) {
     }
 }
 
-/// Reads a placed release again from disk: `dir` is the plugin's own directory (see [`hash_tree`]),
-/// `extras` are the paths of the extra modules, relative to `root`. Also returns the files of both,
-/// with paths as in a release.
+/// Hashes a release that is installed on disk. `dir` is the plugin's own directory (see
+/// [`hash_tree`]), and `extras` are the paths of the extra modules, relative to `root`. Returns the
+/// digest, the plugin's files and the extra modules, with paths as in a release.
 ///
 /// # Errors
 /// As [`hash_tree`]; a module may itself be a link to a plain file.
@@ -118,6 +119,7 @@ pub fn hash_tree(dir: &Path, plugin: &PluginName) -> io::Result<(Digest, Vec<Fil
     Ok((digest_of(plugin, &files), files))
 }
 
+/// Hashes all files below `dir` into `files`. `prefix` is the path of `dir` within the release.
 fn walk(
     ancestors: &Ancestors,
     dir: &Path,

@@ -23,7 +23,7 @@ pub struct ImportedPackage {
     pub warnings: Vec<String>,
 }
 
-/// Reads rockspecs that only assign constants, and remembers the first other one.
+/// Reads rockspecs that only assign constants, and keeps the error of the first that needs Lua.
 #[derive(Default)]
 struct ConstantEvaluator {
     first_error: OnceCell<Fault>,
@@ -38,7 +38,7 @@ impl Evaluator for ConstantEvaluator {
 }
 
 /// Packs a rock, zip or tar as [`crate::load`] packs the file `file_name` with these bytes. The
-/// name may be empty. Blocks.
+/// name may be empty. This blocks the thread.
 ///
 /// # Errors
 /// `ROCKSPEC_UNREAD`, and those of [`crate::load`].
@@ -65,6 +65,7 @@ pub fn import(
                 first_error.message
             ));
             // LuaRocks built the plugin from this rockspec, and named the file after its version.
+            // So that version counts as if the rockspec had been read.
             if let Ok(Sources {
                 outcome: Outcome::Plugin(chosen),
                 ..
@@ -82,11 +83,12 @@ pub fn import(
     }
 
     let sources = sources?;
+    // A bare plugin is in no `kong/plugins/NAME` and in no rockspec, so its name is a guess.
     let is_bare = matches!(&sources.outcome, Outcome::Plugin(chosen) if chosen.is_bare);
     let LoadedPackage {
         package,
         dependencies,
-        warnings: oddities,
+        warnings: rockspec_warnings,
         ..
     } = sources.pack(options)?;
 
@@ -99,16 +101,15 @@ pub fn import(
     let libraries = dependencies
         .iter()
         .filter(|dependency| !is_platform(dependency));
-    warnings.extend(libraries.map(|into_library_modules| {
-        format!("not packed: {into_library_modules}; the nodes must have it")
-    }));
+    warnings
+        .extend(libraries.map(|library| format!("not packed: {library}; the nodes must have it")));
     warnings.extend(
         package
             .left_out
             .iter()
             .map(|path| format!("left out: {path}")),
     );
-    warnings.extend(oddities.into_iter().map(|(_, sentence)| sentence));
+    warnings.extend(rockspec_warnings.into_iter().map(|(_, sentence)| sentence));
     Ok(ImportedPackage { package, warnings })
 }
 

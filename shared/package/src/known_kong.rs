@@ -1,5 +1,7 @@
-//! Which modules a Kong has. A node's own report decides; without one, the tables for its version
-//! do.
+//! Tells which Lua modules come with a Kong, so that a plugin neither lacks nor replaces one.
+//!
+//! If a node has reported its modules, that list decides. Otherwise the tables in `known_kong/`
+//! answer by Kong's version.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -48,7 +50,9 @@ fn parse_range(text: &str) -> Option<RangeInclusive<MajorMinor>> {
 pub struct KnownKong {
     /// `3.9`, `3.9.1`, `3.4.3.5-enterprise-edition`.
     pub version: String,
+    /// The release line of `version`: `(3, 9)` for `3.9.1`.
     pub line: MajorMinor,
+    /// The libraries that a node reported; empty without a report.
     pub shipped: Arc<KongLibraries>,
 }
 

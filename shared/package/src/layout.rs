@@ -42,6 +42,7 @@ pub(super) const ENTRY_POINTS: [&str; 4] = [
 ];
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 
+/// The path and content of each file.
 type Files = Vec<(String, Vec<u8>)>;
 /// (path below `kong/plugins/NAME` or a Lua root, path in the tree)
 pub(super) type Listing = Vec<(String, String)>;
@@ -66,6 +67,7 @@ pub(super) struct Query<'a> {
     pub outer: Vec<RockspecFile>,
 }
 
+/// The plugin to pack, with the files that were taken out of the tree.
 #[derive(Clone, Debug)]
 pub(super) struct ChosenPlugin {
     pub plugin: PluginName,
@@ -97,6 +99,7 @@ pub(super) struct ArtifactFiles {
     pub extras: Files,
 }
 
+/// What [`find`] found in a tree.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Plugin(Box<ChosenPlugin>),
@@ -132,7 +135,7 @@ pub(super) fn find(
     let rockspecs = load_rockspecs(&tree, &search, &mut query, lua);
     let candidates = match rockspecs.as_slice() {
         [rockspec] if is_rockspec_given => {
-            candidates::of_rockspec(&tree, &search, rockspec, wanted)?
+            candidates::find_for_rockspec(&tree, &search, rockspec, wanted)?
         }
         files => {
             let parsed: Vec<&Rockspec> = files.iter().filter_map(RockspecFile::spec).collect();
@@ -225,8 +228,9 @@ fn extract_plugin(
         return Err(native_library_error(file));
     }
 
-    let root = search::join(&base_dir, "");
-    let root = (chosen.layout == Layout::KongPlugins).then_some(root.as_str());
+    // Only the directory around a `kong/plugins` is a Lua root, where `require` finds more modules.
+    let base_prefix = search::join(&base_dir, "");
+    let root = (chosen.layout == Layout::KongPlugins).then_some(base_prefix.as_str());
     let source = extra_modules::Source {
         tree: &tree,
         plugin: &plugin,
@@ -293,7 +297,7 @@ fn guess_name(
 pub(super) fn plugin_of_entry_point(module: &str) -> Option<&str> {
     path::split_at_lua_root(module)
         .filter(|place| ENTRY_POINTS.contains(&place.rest))
-        .map(|c| c.name)
+        .map(|place| place.name)
 }
 
 /// Splits the tree of an artifact into the files of its one `kong/plugins/NAME`, and extra modules.
@@ -376,12 +380,15 @@ fn take_inner_archive(
         .nodes
         .iter()
         .filter(|(_, node)| matches!(node, Node::File(Body::Kept(_) | Body::OverLimit(_))));
-    let mut archives = files
+    let archives: Vec<&String> = files
         .map(|(path, _)| path)
-        .filter(|path| search.is_searchable(path) && path::is_archive(path));
-    let (Some(path), None) = (archives.next().cloned(), archives.next()) else {
+        .filter(|path| search.is_searchable(path) && path::is_archive(path))
+        .collect();
+    let [only_archive] = archives[..] else {
         return Err(explain_missing_plugin(&tree));
     };
+
+    let path = only_archive.clone();
     let stem = naming::stem(path::file_name(&path)).to_owned();
     Ok(Outcome::Inner {
         stem,

@@ -1,13 +1,15 @@
 //! Packs a plugin from a directory, rock or archive, and converts packages to artifacts and back.
 //!
 //! ```text
-//! directory ─┐                       ┌─ layout: which files are the plugin's
-//! rock, zip ─┼─▶ tree (checked names,┤                                       ─▶ Package ─▶ artifact (canonical tar)
-//! tar.gz    ─┘    no links, bounded) └─ naming: plugin name and version               ◀─ strict reader
+//! directory, rock, zip or tar
+//!   ─▶ tree      in memory, with checked names and bounded size
+//!   ─▶ layout    which files are the plugin's (`naming` finds its name and version)
+//!   ─▶ Package
+//!  ◀─▶ artifact  the canonical tar, which the cluster stores
 //! ```
+//!
 //! A *Lua root* is a directory on Lua's search path: the plugin is installed as `kong/plugins/NAME`
 //! below it. *Extra modules* are the other Lua files that are installed with the plugin.
-//!
 //!
 //! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error
 //! and never hold more than [`limits`] allows. This crate runs no Lua. The caller's [`Evaluator`]

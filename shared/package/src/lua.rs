@@ -1,5 +1,6 @@
-//! Reads constants from Lua source: which strings a chunk assigns to which names, and which modules
-//! it requires.
+//! Scans a file of Lua (a *chunk*) for the strings that it assigns, the modules that it requires,
+//! and its use of risky functions and `ngx.shared`. Packing takes a plugin's name, version and
+//! extra modules from this; the linter uses the rest.
 //!
 //! It runs no code. The scanner recognizes strings and comments, follows `local X = "…"` and `..`
 //! between constants, and otherwise looks at one token after the other.
@@ -29,11 +30,11 @@ pub(super) struct Assignment {
     pub key: String,
     /// What is assigned, where that is a constant string.
     pub value: Option<String>,
-    /// Table constructors around it.
+    /// How many table constructors are around it.
     pub depth: usize,
-    /// Which table constructor it is directly in; 0 for none.
+    /// The id of the table constructor that it is directly in; 0 for none.
     pub table: usize,
-    /// `X.KEY = …` or `X["KEY"] = …`.
+    /// Whether it has the form `X.KEY = …` or `X["KEY"] = …`.
     pub member: bool,
 }
 
@@ -117,8 +118,8 @@ impl Scan {
         self.requires.iter().filter_map(|r| r.module.as_deref())
     }
 
-    /// The first constant assigned to `key` as a field: in a table constructor, or as a member of
-    /// something.
+    /// The least nested constant that is assigned to `key` as a field: in a table constructor, or
+    /// as a member of something.
     pub fn field(&self, key: &str) -> Option<&str> {
         let fields = self.assignments.iter().filter(|assignment| {
             assignment.key == key && (assignment.member || assignment.depth > 0)
@@ -156,6 +157,7 @@ impl Scanner<'_> {
         let tokens = self.tokens;
         self.blocks.follow(&tokens[..=at]);
         match &tokens[at] {
+            // A table's id is the position of its brace, counted from 1 because 0 means no table.
             Token::Sign(b'{') => self.open_tables.push(at + 1),
             Token::Sign(b'}') => {
                 self.open_tables.pop();
@@ -202,6 +204,7 @@ impl Scanner<'_> {
             _ => None,
         };
 
+        // Remember plain variables, because later expressions may use them.
         if !is_in_table
             && !member
             && let Some(value) = &value
@@ -228,7 +231,7 @@ fn read_require(
 ) -> Option<Require> {
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
     let name_before = |n: usize| match before(n) {
-        Some(Token::Name(name_before)) => *name_before,
+        Some(Token::Name(name)) => *name,
         _ => "",
     };
     let conditional = blocks.is_in_if() || name_before(1) == "and";
@@ -277,12 +280,14 @@ fn read_require(
 
 /// The one of [`WATCHED_FUNCTIONS`] that begins at `at`.
 fn read_mention(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option<Mention> {
+    // `x.load`, `x:load` and `function load` are not the global function.
     if matches!(
         tokens[..at].last(),
         Some(Token::Sign(b'.' | b':') | Token::Name("function"))
     ) {
         return None;
     }
+
     let member = match (tokens.get(at + 1), tokens.get(at + 2)) {
         (Some(Token::Sign(b'.')), Some(Token::Name(member))) => Some(*member),
         _ => None,
@@ -345,8 +350,8 @@ fn read_constant(
     let mut text = String::new();
     loop {
         match tokens.get(at)? {
-            Token::Text(t) => text.push_str(t),
-            Token::Name(n) => text.push_str(constants.get(*n)?),
+            Token::Text(literal) => text.push_str(literal),
+            Token::Name(name) => text.push_str(constants.get(*name)?),
             _ => return None,
         }
         at += 1;
@@ -378,16 +383,23 @@ fn read_assignment_key(
 ) -> Option<(String, bool)> {
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
     match before(1)? {
-        Token::Name(n) => Some(((*n).to_owned(), before(2) == Some(&Token::Sign(b'.')))),
+        Token::Name(name) => {
+            let is_member = before(2) == Some(&Token::Sign(b'.'));
+            Some(((*name).to_owned(), is_member))
+        }
         Token::Sign(b']') => {
             const MAX_KEY_TOKENS: usize = 16;
-            let open = (2..MAX_KEY_TOKENS).find(|n| before(*n) == Some(&Token::Sign(b'[')))?;
-            let (text, end) = read_constant(tokens, at - open + 1, constants)?;
-            let member = matches!(
-                before(open + 1),
+            let bracket_distance =
+                (2..MAX_KEY_TOKENS).find(|n| before(*n) == Some(&Token::Sign(b'[')))?;
+            let (key, end) = read_constant(tokens, at - bracket_distance + 1, constants)?;
+            let fills_brackets = end == at - 1;
+
+            // In a table constructor, no expression precedes the bracket: `{ ["KEY"] = … }`.
+            let is_member = matches!(
+                before(bracket_distance + 1),
                 Some(Token::Name(_) | Token::Sign(b']' | b')'))
             );
-            (end == at - 1).then_some((text, member))
+            fills_brackets.then_some((key, is_member))
         }
         _ => None,
     }

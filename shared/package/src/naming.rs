@@ -24,6 +24,8 @@ pub fn is_version(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"._+-".contains(&b))
 }
 
+/// The version that the plugin itself states: in the dump of a plugin in Go, or as the handler's
+/// `VERSION`.
 pub(super) fn version_of_code(package: &Package) -> Option<String> {
     if let Some(dump) = super::go::Dump::of(package) {
         return Some(dump.version().to_owned()).filter(|v| is_version(v));

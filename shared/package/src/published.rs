@@ -1,5 +1,5 @@
-//! Reads a rock as LuaRocks installs it: the rockspec at its top decides, and rockspecs in the
-//! sources are ignored.
+//! Reads the modules of a published rock, such as a plugin's dependency, as LuaRocks would install
+//! them: the rockspec at its top decides, and rockspecs in the sources are ignored.
 //!
 //! A built rock has its modules below `lua`. A source rock has its sources beside the rockspec, as
 //! a directory, an archive or a single file. A directory or an archive with a rockspec is read like
@@ -103,8 +103,8 @@ pub fn is_built_rock(rock: &Path) -> Result<bool, Fault> {
     read_tree(rock).map(|(tree, _)| tree.is_built_rock())
 }
 
-/// The files of a built rock; or else the sources, and the rockspec with the directory that its
-/// paths are relative to.
+/// Reads a rock into a tree, and unpacks the archive inside a source rock. Also returns the
+/// rockspec that says which files to install; a built rock needs none.
 pub(super) fn open(
     source: &Path,
     lua: &dyn Evaluator,
@@ -146,6 +146,7 @@ pub(super) fn open(
         }
     }
 
+    // The rockspec's paths are relative to the unpacked sources, not to its own directory.
     if let Ok(spec) = &mut rockspec.parsed {
         spec.dir = sources_root(&tree, spec);
         rockspec.dir.clone_from(&spec.dir);
@@ -182,6 +183,7 @@ fn read_tree(source: &Path) -> Result<(Tree, u64), Fault> {
     Ok((tree, unpack_budget))
 }
 
+/// The path and text of the newest rockspec among those nearest to the root.
 fn nearest_rockspec(tree: &Tree) -> Option<(&str, &[u8])> {
     let search = Search::new(tree, SourceKind::Archive);
     let rockspecs = tree.nodes.iter().filter_map(|(path, node)| match node {
@@ -332,6 +334,7 @@ fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
         }
     }
 
+    // `lua/` stands for `copy_directories = { "lua" }`.
     let copies_lua_dir = spec.unnamed_files.iter().any(|file| file == "lua/");
     if copies_lua_dir && let Some(dir) = spec.resolve_path(&spec.dir, "lua") {
         listing.extend(list_files_below(tree, &format!("{dir}/")));

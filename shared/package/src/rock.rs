@@ -55,7 +55,10 @@ pub fn write_rockspec(package: &Package) -> String {
     };
 
     format!(
-        "package = {}\nversion = {}\nsource = {{\n  url = {},\n}}\nbuild = {{\n  type = \"builtin\",\n  modules = {{\n{}  }},\n{install}}}\n",
+        "package = {}\n\
+         version = {}\n\
+         source = {{\n  url = {},\n}}\n\
+         build = {{\n  type = \"builtin\",\n  modules = {{\n{}  }},\n{install}}}\n",
         lua_string(&name(&package.plugin)),
         lua_string(&version(&package.version)),
         lua_string(&format!("file://{}.tar.gz", stem(package))),
@@ -83,7 +86,7 @@ fn module_lines(package: &Package) -> String {
     lines
 }
 
-/// `path` has no `.lua`.
+/// One entry of `build.modules`, for the file `{directory}{path}.lua`.
 fn module_line(directory: &str, path: &str) -> String {
     let name =
         format!("{directory}{}", path.strip_suffix("/init").unwrap_or(path)).replace('/', ".");
@@ -154,6 +157,7 @@ pub fn write_rock(package: &Package) -> io::Result<Vec<u8>> {
         .installed_files()
         .map(|(path, bytes)| (format!("lua/{path}"), bytes))
         .collect();
+
     let mut manifest = Manifest::default();
     for (path, bytes) in &modules {
         manifest.add(path, bytes);
@@ -235,6 +239,7 @@ pub fn tar<'a, W: io::Write>(
     tar_with_modes(files, out, |_| 0o644)
 }
 
+/// Like [`tar`], where `mode` chooses each file's permissions from its content.
 pub(super) fn tar_with_modes<'a, W: io::Write>(
     files: impl IntoIterator<Item = (String, &'a [u8])>,
     out: W,

@@ -3,9 +3,9 @@
 //! A rockspec is a Lua program. An [`Evaluator`] runs it as LuaRocks does, and this module reads
 //! and checks its globals. Builds and hooks that it describes are never run.
 //!
-//! The evaluator is a port, so members and agents need no Lua. If a rockspec lists a handler, it
-//! decides the plugin's name and files, as for LuaRocks; copies elsewhere are ignored. The version
-//! is the newer one of rockspec and handler.
+//! The caller supplies the evaluator, so the control plane and the agents need no Lua. If a
+//! rockspec lists a handler, it decides the plugin's name and files, as for LuaRocks; copies
+//! elsewhere are ignored. The version is the newer one of rockspec and handler.
 
 mod check;
 pub(super) mod constants;
@@ -82,6 +82,7 @@ pub(super) struct RockspecFile {
 }
 
 impl RockspecFile {
+    /// Runs and checks the rockspec `source`, whose path in the tree is `file`.
     pub fn read(file: &str, source: &[u8], lua: &dyn Evaluator) -> Self {
         let (dir, name) = file.rsplit_once('/').unwrap_or(("", file));
         let stem = name.strip_suffix(".rockspec").unwrap_or(name).to_owned();
@@ -145,7 +146,8 @@ impl Rockspec {
             return Ok(());
         }
         let message = format!(
-            "{} contains {package} {version}, so LuaRocks expects the name {package}-{version}.rockspec",
+            "{} contains {package} {version}, \
+             so LuaRocks expects the name {package}-{version}.rockspec",
             quote_name(&format!("{}.rockspec", self.stem))
         );
 

@@ -1,4 +1,4 @@
-//! Looks outside the path that the user gave, in two cases:
+//! Finds what belongs to a plugin outside the path that the user gave for packing it, in two cases:
 //!
 //! - The path is a rockspec: [`sources_of`] finds the directory with its sources.
 //! - The path is a directory inside a repository: [`find_parent_rockspec`] finds a rockspec further
@@ -109,28 +109,28 @@ pub(super) fn find_parent_rockspec(
     lua_path: &str,
     lua: &dyn Evaluator,
 ) -> Option<ParentRockspec> {
-    dir.ancestors()
-        .skip(1)
-        .take(MAX_ANCESTORS)
-        .find_map(|folder| {
-            let mut paths = newest_rockspecs_in(folder);
-            paths.extend(newest_rockspecs_in(&folder.join("rockspecs")));
-            let (plugin, spec) = paths
-                .iter()
-                .filter_map(|path| read(path, lua).ok()?.parsed.ok())
-                .filter_map(|spec| {
-                    Some((plugin_listing_file(&spec, folder, file, lua_path)?, spec))
-                })
-                .max_by_key(|(_, spec)| version_key(&spec.version))?;
-            Some(ParentRockspec {
+    for folder in dir.ancestors().skip(1).take(MAX_ANCESTORS) {
+        let mut paths = newest_rockspecs_in(folder);
+        paths.extend(newest_rockspecs_in(&folder.join("rockspecs")));
+
+        let readable_specs = paths
+            .iter()
+            .filter_map(|path| read(path, lua).ok()?.parsed.ok());
+        let newest_match = readable_specs
+            .filter_map(|spec| Some((find_plugin_of_file(&spec, folder, file, lua_path)?, spec)))
+            .max_by_key(|(_, spec)| version_key(&spec.version));
+        if let Some((plugin, spec)) = newest_match {
+            return Some(ParentRockspec {
                 plugin,
                 version: spec.release_version(),
-            })
-        })
+            });
+        }
+    }
+    None
 }
 
 /// The plugin that `file` belongs to according to a rockspec whose sources are in `folder`.
-fn plugin_listing_file(
+fn find_plugin_of_file(
     spec: &Rockspec,
     folder: &Path,
     file: &Path,
@@ -141,6 +141,7 @@ fn plugin_listing_file(
 
     for (module, source) in &spec.modules {
         if module.starts_with("kong.plugins.") && is_same_file(source) {
+            // The NAME in `kong.plugins.NAME.handler`.
             return module.split('.').nth(2).map(str::to_owned);
         }
     }

@@ -1,8 +1,8 @@
 //! Loads a package from a path on disk, in two steps: reading finds the [`Sources`], and packing
 //! makes a package of them.
 //!
-//! Reading is the slow step. It needs neither the version nor the Kongs, which a command may learn
-//! later.
+//! Reading is the slow step. It needs neither the version nor the Kongs that will load the plugin,
+//! so a command can start it before it knows them.
 
 use std::cmp::Ordering;
 use std::fs::{self, File};
@@ -45,6 +45,8 @@ pub struct LoadOptions {
 }
 
 impl LoadOptions {
+    /// Checks the syntax of the given version.
+    ///
     /// # Errors
     /// `VERSION_INVALID`.
     pub fn check(&self) -> Result<(), Fault> {
@@ -193,7 +195,8 @@ fn read_directory(
         && !options.ignore_rockspec
         && let Some(parent) = find_parent_rockspec(real_path, &prefix, chosen, lua)
     {
-        // The name of a bare plugin was a guess, so start again with the rockspec's name.
+        // A bare plugin is in no `kong/plugins/NAME`, so its name was a guess. Start again with the
+        // rockspec's name.
         if chosen.is_bare && options.name.is_none() && chosen.plugin.as_str() != parent.plugin {
             let with_name = LoadOptions {
                 name: Some(parse_plugin_name(&parent.plugin)?),
@@ -209,6 +212,7 @@ fn read_directory(
     })
 }
 
+/// Checks the size of an archive before it is unpacked.
 pub(super) fn check_size(archive: u64) -> Result<(), Fault> {
     if archive <= MAX_COMPRESSED {
         return Ok(());
@@ -269,6 +273,7 @@ pub fn read_published(
     lua: &dyn Evaluator,
 ) -> Result<Sources, Fault> {
     let (tree, Some(rockspec)) = published::open(rock, lua)? else {
+        // A built rock, or one without a rockspec, is read like any other archive.
         return read(rock, options, lua);
     };
 
@@ -312,6 +317,8 @@ fn find_parent_rockspec(
     {
         return None;
     }
+
+    // A rockspec is the plugin's if it lists the handler or schema, so find that file on disk.
     let (lua_path, tree_path) = layout::ENTRY_POINTS.iter().find_map(|entry_point| {
         let lua_path = artifact::full_path(&chosen.plugin, entry_point);
         chosen.origins.iter().find(|(path, _)| *path == lua_path)
@@ -333,6 +340,7 @@ fn choose_version(
             Some(newer_of(code, parent_version))
         }
         (_, Some(rockspec)) if rockspec.lists_plugin => Some(newer_of(code, rockspec.version)),
+        // This rockspec is only nearby, and may not be the plugin's.
         (_, Some(rockspec)) => code.or(Some(rockspec.version)),
         (VersionHints::RockFileName(rock_version), None) => code.or(rock_version),
         (_, None) => code,
@@ -344,6 +352,26 @@ fn newer_of(code: Option<String>, rockspec: String) -> String {
     match code {
         Some(code) if compare(&code, &rockspec).is_some_and(Ordering::is_ge) => code,
         _ => rockspec,
+    }
+}
+
+/// The one plugin that was found, or the error that says why there is none.
+fn require_single_plugin(outcome: Outcome) -> Result<ChosenPlugin, Fault> {
+    match outcome {
+        Outcome::Plugin(chosen) => Ok(*chosen),
+        Outcome::Several(names) => {
+            let message = format!(
+                "it contains {} plugins: {}",
+                names.len(),
+                quote_names(&names)
+            );
+            Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"))
+        }
+        // `find_in_archive` has already unpacked one inner archive.
+        Outcome::Inner { stem, .. } => {
+            let message = format!("{stem:?} is an archive in an archive in an archive");
+            Err(packing_error(Code::ARCHIVE_NESTED, message))
+        }
     }
 }
 
@@ -373,23 +401,7 @@ impl Sources {
             rockspec,
             version: rockspec_version,
             ..
-        } = match self.outcome {
-            Outcome::Plugin(chosen) => *chosen,
-            Outcome::Several(names) => {
-                let message = format!(
-                    "it contains {} plugins: {}",
-                    names.len(),
-                    quote_names(&names)
-                );
-                return Err(
-                    Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name")
-                );
-            }
-            Outcome::Inner { stem, .. } => {
-                let message = format!("{stem:?} is an archive in an archive in an archive");
-                return Err(packing_error(Code::ARCHIVE_NESTED, message));
-            }
-        };
+        } = require_single_plugin(self.outcome)?;
 
         extra_modules.retain(|module| {
             options.allow_shadow || !extras::is_in_every_kong(&module.path, &options.kongs)
@@ -426,14 +438,15 @@ impl Sources {
         if let Some(version) = options.version.clone().or(source_version) {
             package.version = version;
         }
-        let (dependencies, oddities) = rockspec
+
+        let (dependencies, warnings) = rockspec
             .map(|spec| (spec.dependencies, spec.warnings))
             .unwrap_or_default();
         Ok(LoadedPackage {
             package,
             origins,
             dependencies,
-            warnings: oddities,
+            warnings,
         })
     }
 }

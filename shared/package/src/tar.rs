@@ -1,4 +1,4 @@
-//! A strict tar reader.
+//! Reads an untrusted tar with a plugin's sources into a [`Tree`].
 //!
 //! Reads ustar, GNU and pax headers itself, block by block. Common readers load extended headers of
 //! any size into memory, and silently resolve contradictions that must be an error here.
@@ -103,6 +103,7 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
                 continue;
             }
         }
+        // This was an extended header. All but the global one describe the next entry.
         extension.is_pending |= header.entry_type() != EntryType::XGlobalHeader;
     }
 }
@@ -121,6 +122,7 @@ fn expect_only_zeros(input: &mut dyn Read) -> Result<(), Fault> {
     }
 }
 
+/// Checks one file, directory or link, and adds it to the tree.
 fn read_entry(
     input: &mut dyn Read,
     header: &Header,
@@ -141,7 +143,7 @@ fn read_entry(
     let mode = header
         .mode()
         .map_err(|_| corrupt(format!("{} has no valid mode", quoted_path())))?;
-    let is_directory = kind.is_dir() || kind.is_file() && path.ends_with(b"/");
+    let is_directory = kind.is_dir() || (kind.is_file() && path.ends_with(b"/"));
     // Shared directories often carry set-group-id; only a file's bit would ever take effect.
     if mode & SET_ID_BITS != 0 && !is_directory {
         return Err(packing_error(

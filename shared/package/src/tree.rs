@@ -1,5 +1,5 @@
-//! The contents of a directory or archive: the names of all entries, and the content of files that
-//! may be the plugin's.
+//! The in-memory copy of a directory or archive from which a plugin is packed: the names of all
+//! entries, and the content of files that may be the plugin's.
 //!
 //! Readers report each entry once, in their own order. The tree rejects what no honest archive has
 //! (two entries with one name, files below a file or a link) and limits how much it keeps. Content
@@ -25,6 +25,7 @@ pub(super) enum Node {
     File(Body),
 }
 
+/// The content of a file, or why it was not kept.
 #[derive(Debug)]
 pub(super) enum Body {
     Kept(Vec<u8>),
@@ -36,6 +37,7 @@ pub(super) enum Body {
 
 #[derive(Debug)]
 pub(super) struct Tree {
+    /// By normalized path from the root.
     pub nodes: BTreeMap<String, Node>,
     /// Directories that are links to others, whose files may also be in the tree under their real
     /// names.
@@ -43,7 +45,7 @@ pub(super) struct Tree {
     entry_count: usize,
     /// The bytes that may still be kept, indexed by [`Category`].
     bytes_left: [u64; Category::ALL.len()],
-    /// It keeps the files of a plugin in Go instead.
+    /// Whether it keeps the files of a plugin in Go, instead of those of a [`Category`].
     is_for_executables: bool,
 }
 
@@ -69,14 +71,9 @@ impl Category {
 
     /// `None` for a file whose content is not kept.
     fn of(path: &str) -> Option<Self> {
-        // The outermost directory of an archive may be called anything, `test` too.
-        let inner = path.split_once('/').map_or("", |(_, inner)| inner);
         if path::is_hidden(path) {
             None
-        } else if path::is_in_ignored_dir(inner)
-            && path::split_plugin_path(path)
-                .is_none_or(|place| path::is_in_ignored_dir(place.base_dir))
-        {
+        } else if is_test_or_vendored(path) {
             path.ends_with(".lua").then_some(Self::IgnoredLua)
         } else if path::split_plugin_path(path).is_some() {
             Some(Self::Plugin)
@@ -87,6 +84,7 @@ impl Category {
         {
             Some(Self::OtherCode)
         } else if path::is_archive(path) && path::parts(path).count() <= 2 {
+            // The archive lies at the top, or in one wrapping directory.
             Some(Self::InnerArchive)
         } else {
             None
@@ -108,6 +106,15 @@ impl Category {
             MAX_FILE_BYTES
         }
     }
+}
+
+fn is_test_or_vendored(path: &str) -> bool {
+    // The outermost directory of an archive may be called anything, `test` too.
+    let inner = path.split_once('/').map_or("", |(_, inner)| inner);
+    // So may a plugin and its subdirectories: only those above `kong/plugins` count.
+    let is_in_real_plugin =
+        path::split_plugin_path(path).is_some_and(|place| !path::is_in_ignored_dir(place.base_dir));
+    path::is_in_ignored_dir(inner) && !is_in_real_plugin
 }
 
 impl Tree {
@@ -261,24 +268,25 @@ impl Tree {
         Ok(())
     }
 
+    /// Adds the directories above `path`, which an archive need not list.
     fn insert_parents(&mut self, path: &str) -> Result<(), Fault> {
         for (at, _) in path.match_indices('/') {
-            let base_dir = &path[..at];
-            match self.nodes.get(base_dir) {
+            let parent = &path[..at];
+            match self.nodes.get(parent) {
                 Some(Node::Directory) => {}
                 Some(Node::Link) => {
                     let message = format!(
                         "{} is below the link {}",
                         quote_name(path),
-                        quote_name(base_dir)
+                        quote_name(parent)
                     );
                     return Err(packing_error(Code::LINK_NOT_ALLOWED, message));
                 }
-                Some(Node::File(_)) => return Err(duplicate_path_error(base_dir)),
+                Some(Node::File(_)) => return Err(duplicate_path_error(parent)),
                 None => {
                     // Counted too: otherwise deep names would multiply the entries.
                     Self::check_entry_count(self.nodes.len() + 1)?;
-                    self.nodes.insert(base_dir.to_owned(), Node::Directory);
+                    self.nodes.insert(parent.to_owned(), Node::Directory);
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! A strict zip reader.
+//! Reads an untrusted zip or rock with a plugin's sources into a [`Tree`].
 //!
 //! The list of entries at the end counts, and every local header must match it. Entries are counted
 //! and summed before the first one is unpacked, and must not overlap. All of them are unpacked, to
@@ -7,6 +7,8 @@
 //! ```text
 //! local header, data | local header, data | … | list of entries (central directory) | end record
 //! ```
+//!
+//! The numeric offsets in this file are those of the fields in these three kinds of records.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
@@ -47,6 +49,7 @@ const TYPE_DIRECTORY: u32 = 0o040_000;
 const TYPE_FILE: u32 = 0o100_000;
 const TYPE_SYMLINK: u32 = 0o120_000;
 
+/// One record of the list of entries.
 struct Entry {
     name: Vec<u8>,
     /// Unix type and permissions; 0 when the archive was not made on Unix.
@@ -54,11 +57,15 @@ struct Entry {
     flags: u16,
     method: u16,
     crc: u32,
+    /// Bytes of its data in the archive.
     compressed: u64,
+    /// Bytes after unpacking.
     size: u64,
+    /// The position of its local header.
     offset: u64,
 }
 
+/// Reads all entries into the tree, and subtracts their sizes from `unpack_budget`.
 pub(super) fn read<R: io::BufRead + Seek>(
     input: &mut R,
     tree: &mut Tree,
@@ -66,7 +73,7 @@ pub(super) fn read<R: io::BufRead + Seek>(
 ) -> Result<(), Fault> {
     let to_fault = |e: io::Error| read_error(&e, "");
     let length = input.seek(SeekFrom::End(0)).map_err(to_fault)?;
-    let (list_at, entries) = read_entry_list(input, length)?;
+    let (list_at, mut entries) = read_entry_list(input, length)?;
     let total = entries
         .iter()
         .try_fold(0u64, |sum, e| sum.checked_add(e.size))
@@ -74,7 +81,6 @@ pub(super) fn read<R: io::BufRead + Seek>(
     *unpack_budget = unpack_budget.checked_sub(total).ok_or_else(too_large)?;
 
     // Sorted by position: an entry that begins before the end of the one before overlaps it.
-    let mut entries = entries;
     entries.sort_by_key(|e| e.offset);
     let mut previous_end = 0;
     for entry in entries {
@@ -141,6 +147,7 @@ fn read_entry_list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, V
             format!("more than {MAX_ENTRIES} entries"),
         ));
     }
+    // The list must end exactly where the end record begins.
     if u64::from(start) + u64::from(size) != tail_at + at as u64 {
         return Err(corrupt("the list of entries is not where the archive says"));
     }
@@ -198,6 +205,7 @@ fn parse_list_entry(bytes: &[u8]) -> Result<(Entry, usize), Fault> {
     if bytes.len() < entry_len {
         return Err(bad());
     }
+
     let entry = Entry {
         name: bytes[LIST_ENTRY_LEN..LIST_ENTRY_LEN + name_len].to_vec(),
         mode: if bytes[5] == MADE_ON_UNIX {
@@ -256,6 +264,7 @@ fn check_local_header(input: &mut dyn Read, entry: &Entry, name: &str) -> Result
     Ok((LOCAL_HEADER_LEN + name_and_extra.len()) as u64)
 }
 
+/// Checks the type of an entry and adds it to the tree. `input` is at the entry's data.
 fn unpack<R: io::BufRead>(
     input: &mut R,
     entry: &Entry,
@@ -338,6 +347,7 @@ fn read_content(input: &mut dyn Read, entry: &Entry, tree: &mut Tree) -> Result<
     Ok((read, reader.crc.sum()))
 }
 
+/// Computes the checksum of what is read, and fails after more than `left` bytes.
 struct CrcReader<'a> {
     inner: &'a mut dyn Read,
     left: u64,

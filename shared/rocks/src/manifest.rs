@@ -40,6 +40,7 @@ impl RockFile {
             Some(stem) => (stem, "rockspec"),
             None => file.strip_suffix(".rock")?.rsplit_once('.')?,
         };
+        // The name may contain dashes, so cut revision and version from the right.
         let (name, _) = stem.rsplit_once('-')?.0.rsplit_once('-')?;
         let version =
             RockVersion::parse(&stem[name.len() + 1..]).filter(|v| v.revision().is_some())?;
@@ -105,6 +106,7 @@ impl Manifest {
     fn from_lua(bytes: &[u8]) -> Result<Self, String> {
         let mut manifest = Self::default();
         let globals = visit_strings(bytes, |keys, arch| {
+            // repository = { NAME = { VERSION = { { arch = "all" }, … } } }
             if let ["repository", name, version, _, "arch"] = keys {
                 manifest.insert(name, version, arch);
             }
@@ -135,7 +137,9 @@ impl Manifest {
                     .into_iter()
                     .flatten()
                     .filter_map(|file| file["arch"].as_str());
-                archs.for_each(|arch| manifest.insert(name, version, arch));
+                for arch in archs {
+                    manifest.insert(name, version, arch);
+                }
             }
         }
         Ok(manifest)

@@ -1,4 +1,5 @@
-//! The rocks that are on the nodes already. kctl checks their versions, and never packs them.
+//! The rocks that are on the nodes already, mostly because Kong or OpenResty ships them. If a
+//! plugin depends on such a *provided* rock, kctl checks its version, and never packs it.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +7,8 @@ use kctl_shared::version::{kong_major_minor, kong_numbers};
 
 use crate::{Requirement, RockVersion, split_name};
 
-/// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. `-` ends it, and `?` is a
-/// version that varies with the day of Kong's build.
+/// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. The version `-` means that
+/// Kong no longer ships the rock, and `?` that it varies with the day of Kong's build.
 const KONG_TABLE: &str = include_str!("provided/kong.txt");
 /// The same for OpenResty and LuaJIT, whose libraries are in no tree of LuaRocks.
 const OPENRESTY_TABLE: &str = include_str!("provided/openresty.txt");
@@ -17,7 +18,7 @@ const NEWEST_KNOWN: (u16, u16) = (3, 9);
 /// Kong's forks, and the rocks whose modules they have.
 const FORKS: [(&str, &str); 2] = [("kong-pgmoon", "pgmoon"), ("kong-lapis", "lapis")];
 
-/// One version of Kong.
+/// One version of Kong, with the rocks that a node reported for it.
 #[derive(Clone, Debug, Default)]
 pub struct KongRocks {
     /// `3.9.1`, `3.9`, `3.4.3.5-enterprise-edition`.
@@ -59,6 +60,7 @@ impl KongRocks {
         (OLDEST_KNOWN..=NEWEST_KNOWN).contains(&self.major_minor())
     }
 
+    /// All rocks of this Kong, with their versions where known.
     fn rocks(&self) -> BTreeMap<String, Option<RockVersion>> {
         let kong = self.major_minor().max(OLDEST_KNOWN);
         // A tree may lack the indirect dependencies in its manifest, so the table of a known
@@ -73,6 +75,7 @@ impl KongRocks {
                 .map(|(name, version)| (name.to_lowercase(), RockVersion::parse(version))),
         );
         rocks.extend(look_up_rocks(OPENRESTY_TABLE, kong));
+
         for (fork, original) in FORKS {
             if let Some(version) = rocks.get(fork).cloned() {
                 rocks.insert(original.into(), version);
@@ -166,6 +169,8 @@ impl Provided {
     pub fn find_conflict(&self, requirement: &Requirement) -> Option<String> {
         let name = &requirement.name;
         let providers = self.providers(name);
+
+        // Only some Kongs have the rock.
         if let (Some(kong_without_it), Some(provider)) =
             (self.missing_from.get(name), providers.first())
         {
@@ -174,6 +179,8 @@ impl Provided {
                 provider.label
             ));
         }
+
+        // The rock is that of another user.
         if let Some(user) = self.namespaces.get(name)
             && let Some(provider) = providers.first()
             && requirement
@@ -183,6 +190,8 @@ impl Provided {
         {
             return Some(format!("{} has {user}/{name}", provider.label));
         }
+
+        // A provider has a version that the requirement excludes.
         providers.iter().find_map(|Provider { label, version }| {
             let version = version
                 .as_ref()

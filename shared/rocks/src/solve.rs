@@ -1,4 +1,5 @@
-//! Chooses one version of each rock, because a Kong loads one module of each name.
+//! Resolves the dependencies of plugins. It chooses one version of each rock, because a Kong loads
+//! one module of each name.
 //!
 //! LuaRocks never goes back on a choice, and installs two versions if two rocks disagree. Here
 //! PubGrub searches all choices. [`solve`] does no input or output: it returns what it needs to
@@ -26,7 +27,7 @@ use crate::{Provided, Requirement, RockVersion, split_name};
 /// The package that depends on all roots. No rock has an empty name.
 const ROOT_PACKAGE: &str = "";
 
-/// A plugin of the command.
+/// A plugin whose dependencies are resolved.
 #[derive(Clone, Debug)]
 pub struct Root {
     /// How messages name it.
@@ -38,6 +39,7 @@ pub struct Root {
 /// `NAME` or `USER/NAME`.
 #[derive(Clone, Debug, Default)]
 pub struct Knowledge {
+    /// The rocks that the nodes have already.
     pub provided: Provided,
     /// The versions of every rock that a known requirement names, the preferred one first.
     pub versions: BTreeMap<String, Vec<RockVersion>>,
@@ -63,6 +65,7 @@ pub struct NoSolution {
     pub needed_rocks: BTreeSet<String>,
 }
 
+/// The result of one call of [`solve`].
 #[derive(Clone, Debug)]
 pub enum Step {
     Fetch(Need),
@@ -139,10 +142,12 @@ impl<'a> Problem<'a> {
         }
     }
 
+    /// The candidates for a name, indexed by rank.
     fn versions(&self, name: &str) -> &[Candidate<'a>] {
         self.candidates.get(name).map_or(&[], Vec::as_slice)
     }
 
+    /// The dependencies of a candidate, or why it is unusable; `None` if it was not fetched yet.
     fn requirements(
         &self,
         (rock, version): Candidate<'_>,
@@ -207,6 +212,7 @@ impl<'a> Problem<'a> {
 }
 
 impl DependencyProvider for Problem<'_> {
+    // PubGrub's names for a package, a version (here a rank), and a set of versions.
     type P = String;
     type V = usize;
     type VS = Ranges<usize>;
@@ -256,9 +262,15 @@ impl DependencyProvider for Problem<'_> {
                     });
                 }
                 Some(Err(_)) => return Ok(UNUSABLE),
-                Some(Ok(requirements)) => requirements.iter().filter(|r| r.name != *name).collect(),
+                // A rock's dependency on itself is ignored.
+                Some(Ok(requirements)) => requirements
+                    .iter()
+                    .filter(|requirement| requirement.name != *name)
+                    .collect(),
             },
         };
+
+        // The version of a provided rock is fixed, so a conflict with it rules this candidate out.
         if requirements
             .iter()
             .any(|requirement| self.known.provided.find_conflict(requirement).is_some())

@@ -56,8 +56,8 @@ impl RockVersion {
         self.revision
     }
 
-    /// The version of the release that is packed from this rock. It has the revision from the
-    /// second one on, because that may have other files.
+    /// The version of the release that is packed from this rock: `1.2-1` gives `1.2`. A later
+    /// revision, such as `1.2-2`, stays in the version, because it may have other files.
     pub fn release(&self) -> &str {
         match (self.revision, self.text.rsplit_once('-')) {
             (Some(0 | 1), Some((main, _))) => main,

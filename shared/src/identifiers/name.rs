@@ -97,7 +97,8 @@ fn check_syntax(text: &str, what: &str, max: usize, extra_chars: &[u8]) -> Resul
     Err(Fault::new(
         Code::NAME_INVALID,
         format!(
-            "{} is not a {what}: 1 to {max} ASCII letters, digits, `-` and `_`, beginning with a letter or digit",
+            "{} is not a {what}: 1 to {max} ASCII letters, digits, `-` and `_`, \
+             beginning with a letter or digit",
             quote(text)
         ),
     ))
@@ -157,7 +158,8 @@ macro_rules! name_type {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-                Self::parse(&String::deserialize(d)?).map_err(|fault| serde::de::Error::custom(fault.message))
+                Self::parse(&String::deserialize(d)?)
+                    .map_err(|fault| serde::de::Error::custom(fault.message))
             }
         }
     };

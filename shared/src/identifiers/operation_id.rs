@@ -1,4 +1,4 @@
-//! The id of an operation.
+//! The id of an operation: an install, upgrade or removal of a plugin.
 
 use std::borrow::Borrow;
 use std::fmt;

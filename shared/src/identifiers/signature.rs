@@ -62,6 +62,7 @@ pub fn check_format(text: &str) -> Result<(), Fault> {
 pub fn check_subject(text: &str, plugin: &PluginName, digest: &Digest) -> Result<(), Fault> {
     let signature = parse_signature(text)?;
     let comment = signature.trusted_comment();
+    // kctl puts the signed text into the comment. A signature made with minisign may have any.
     if comment.contains(" sha256:") && comment != statement(plugin, digest).trim() {
         let message = format!("the signature is for {comment}, not for {plugin} {digest}");
         return Err(Fault::new(Code::SIGNATURE_INVALID, message)

@@ -1,4 +1,4 @@
-//! The agent protocol: domain to protobuf and back.
+//! Converts a node's spec and status to the protobuf messages of the agent protocol, and back.
 //!
 //! Reading is strict: a message that gives no valid domain value is an error of the sender
 //! (`BAD_MESSAGE`).
@@ -109,7 +109,12 @@ entry!(RefusedEntity {
 message! {
     ReleaseRef { version, digest, nginx, set_nginx }
     to_wire(release) {
-        method: if release.method.is_store() { String::new() } else { release.method.name().into() },
+        // The default method and runtime are sent as empty names.
+        method: if release.method.is_store() {
+            String::new()
+        } else {
+            release.method.name().into()
+        },
         place: release.method.directory().into(),
         make: release.method.uses_make(),
         runtime: if release.runtime.is_lua() { String::new() } else { release.runtime.into() },
@@ -157,6 +162,7 @@ message! {
 
 message! {
     PluginSpec { grant, operation, enabled, staged, preflight, boot, force_config, adopt }
+    // The name is the map's key; `Entry::join` fills it in.
     to_wire(spec) { plugin: String::new() }
     from_wire(proto) {}
 }
@@ -304,7 +310,7 @@ message! {
     FoundPlugin { plugin, version, digest, dir, loaded, external, set_nginx }
     to_wire(plugin) {
         method: plugin.placed.as_ref().map(|method| method.name().to_owned()).unwrap_or_default(),
-        place: plugin.placed.as_ref().map(|method| method.directory().to_owned()).unwrap_or_default(),
+        place: plugin.placed.as_ref().map_or("", Method::directory).to_owned(),
         make: plugin.placed.as_ref().is_some_and(Method::uses_make),
     }
     from_wire(proto) {

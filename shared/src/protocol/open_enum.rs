@@ -12,10 +12,13 @@ pub struct UnknownWord(pub(crate) Arc<str>);
 /// Defines an enum with a variant for each word, and `Other`. It is serialized, shown and sorted as
 /// its word.
 ///
-/// A `String` of a protobuf message can be compared with a value. A literal cannot, so a misspelt
-/// word does not compile.
+/// A `String` field of a protobuf message can be compared with a variant. Unlike a misspelt string,
+/// a misspelt variant does not compile.
 macro_rules! open_enum {
-    ($(#[$meta:meta])* pub enum $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)+ }) => {
+    (
+        $(#[$meta:meta])*
+        pub enum $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)+ }
+    ) => {
         #[derive(Clone, PartialEq, Eq, Hash)]
         $(#[$meta])*
         pub enum $name {

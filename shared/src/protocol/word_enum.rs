@@ -1,13 +1,26 @@
-//! Enums whose variants each have a word, for messages and for people.
+//! A macro for enums that appear as fixed strings (*words*) in protobuf messages and in output.
+//!
+//! ```text
+//! word_enum! {
+//!     pub enum Role {
+//!         Voter = "voter",
+//!     }
+//! }
+//! ```
+//!
+//! This gives `Role::ALL`, `Role::parse("voter")`, `as_str` and `Display`.
 
 /// Defines an enum with a word for each variant. Unlike an [`crate::open_enum`], it has no value
 /// for an unknown word. A derived `Serialize` writes the name of the variant, not the word.
 ///
-/// A `String` of a protobuf message can be compared with a value. A literal cannot, so a misspelt
-/// word does not compile.
+/// A `String` field of a protobuf message can be compared with a variant: `view.role ==
+/// Role::Voter`. Unlike a misspelt string, a misspelt variant does not compile.
 #[macro_export]
 macro_rules! word_enum {
-    ($(#[$meta:meta])* $vis:vis enum $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)+ }) => {
+    (
+        $(#[$meta:meta])*
+        $vis:vis enum $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)+ }
+    ) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         $(#[$meta])*
         $vis enum $name {

@@ -1,4 +1,4 @@
-//! Where a node's Kong gets its entities from.
+//! Where a node's Kong gets its entities (services, routes, plugin configurations) from.
 
 use super::{KongFacts, KongRole};
 
@@ -46,6 +46,8 @@ impl ConfigHome {
 
 impl KongFacts {
     pub fn config_home(&self) -> ConfigHome {
-        ConfigHome::new(&self.database, &self.role, self.posted.is_none())
+        // `posted` is set only for a Kong with neither a database nor a file.
+        let has_file = self.posted.is_none();
+        ConfigHome::new(&self.database, &self.role, has_file)
     }
 }

@@ -107,8 +107,11 @@ word_enum! {
         InSync = "in sync",
         Suspended = "suspended",
         Waiting = "waiting",
+        /// Changed without kctl.
         Drift = "drift",
+        /// Deleted without kctl.
         Missing = "missing",
+        /// Kong has it, but would not accept it again.
         Invalid = "invalid",
     }
 }
@@ -153,6 +156,7 @@ impl ConfigReport {
             conditions.push(failure.clone());
         }
 
+        // A difference is drift if it is neither rejected, nor about to be written or restored.
         let drift_count = (self.differing as usize).saturating_sub(self.refused.len());
         if self.pending == 0 && !task.heal && drift_count > 0 {
             let message = format!(

@@ -2,6 +2,9 @@
 //!
 //! The agent recomputes [`NodeSpec::hash`] and rejects a spec whose hash differs. So a new field
 //! must stay out of the hash, or [`NodeSpec::at_level`] must remove it for older agents.
+//!
+//! A [`Grant`] is the position of the log entry that allowed the node to act. It is part of the
+//! hash, so a field that changes only together with a grant need not be.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,10 +33,12 @@ pub struct NodeSpec {
     /// Log index of the last entry that changed any spec. The agent rejects a lower one.
     pub generation: u64,
     pub plugins: BTreeMap<PluginName, PluginSpec>,
+    /// Work on a plugin's entities in Kong, if this node does it for its group.
     pub task: Option<EntityTask>,
     /// Set while the node is held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldSpec>,
+    /// Work on the configurations that kctl manages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configs: Option<ConfigTask>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -158,7 +163,8 @@ impl NodeSpec {
         self
     }
 
-    /// Hash over everything but the generation, hex: equal hash, equal spec.
+    /// The hash of the spec, in hex. It leaves out `generation`, `supersedes`, and the fields whose
+    /// comments say so.
     pub fn hash(&self) -> String {
         let mut hasher = Sha256::new();
         let body = (&self.node, self.epoch, &self.plugins, &self.task);

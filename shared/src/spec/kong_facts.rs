@@ -49,8 +49,10 @@ pub struct KongFacts {
     /// The id under which a data plane reports to its control plane; else empty.
     #[serde(default)]
     pub plane: String,
+    /// On a control plane of Kong: the data planes that get no configuration from it.
     #[serde(default)]
     pub lost_planes: Vec<LostPlane>,
+    /// Set for a Kong with neither a database nor a declarative file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub posted: Option<PostedConfig>,
     /// The value of `plugins` that Kong runs with; empty if unknown.
@@ -72,6 +74,7 @@ pub struct KongFacts {
     /// Milliseconds from then until all its workers use the entity.
     #[serde(default)]
     pub rebuild_ms: u64,
+    /// Configured values for which a plugin's new release has no fields.
     #[serde(default)]
     pub dropped: Vec<DroppedValues>,
 }

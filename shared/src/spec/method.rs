@@ -130,7 +130,8 @@ fn validate_directory(place: &str) -> Result<String, String> {
         .all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
     if place.len() > MAX_DIRECTORY_BYTES || !place.chars().all(is_safe_char) {
         return Err(format!(
-            "{place:?} is not a valid directory: use at most {MAX_DIRECTORY_BYTES} letters, digits and / . _ - + @"
+            "{place:?} is not a valid directory: use at most {MAX_DIRECTORY_BYTES} letters, \
+             digits and / . _ - + @"
         ));
     }
     let trimmed = place.trim_end_matches('/');

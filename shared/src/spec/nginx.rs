@@ -112,7 +112,8 @@ impl NginxSetting {
             .all(|c| (c.is_ascii_graphic() || c == ' ') && !";{}#\\".contains(c))
         {
             return Err(invalid(format!(
-                "the value of {key} must be one directive in plain ASCII, without ; {{ }} # and \\; give others separately"
+                "the value of {key} must be one directive in plain ASCII, \
+                 without ; {{ }} # and \\; give others separately"
             )));
         }
         Ok(Self {

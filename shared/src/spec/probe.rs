@@ -111,7 +111,8 @@ fn parse_header(line: &str) -> Result<(String, String), Fault> {
 
 fn invalid(message: &str) -> Fault {
     Fault::new(Code::INVALID_ROLLOUT, message).hint(
-        "for example: --probe 'GET /orders' --probe-host api.example.com --probe-header 'apikey: KEY' --probe-status 200",
+        "for example: --probe 'GET /orders' --probe-host api.example.com \
+         --probe-header 'apikey: KEY' --probe-status 200",
     )
 }
 

@@ -10,6 +10,7 @@ word_enum! {
     /// Ordered by urgency.
     #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum Purpose {
+        /// An ordinary change.
         #[default]
         Change = "change",
         /// A new release that follows a rollback, or replaces a harmful release.
@@ -26,6 +27,7 @@ impl Purpose {
         *self == Self::Change
     }
 
+    /// Whether the node returns to an earlier state.
     pub fn goes_back(self) -> bool {
         self >= Self::Return
     }

@@ -1,6 +1,7 @@
 //! The status that an agent reports to the leader: what it observed or proved on its node.
 //!
-//! Each part names the [`Grant`] that it answers, so that the leader can ignore stale reports.
+//! Each part names the [`Grant`] that it answers, which is the position of the log entry that
+//! allowed the work. So the leader can ignore stale reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

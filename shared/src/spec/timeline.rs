@@ -127,6 +127,7 @@ pub struct Slice {
 }
 
 impl Slice {
+    /// Merges the following slice into this one.
     fn absorb(&mut self, next: Self) {
         self.counts += next.counts;
         self.least_in_flight = self
@@ -193,6 +194,7 @@ impl Timeline {
                 self.slices[index - 1].absorb(newer);
             } else {
                 age_ms += newer.counts.ms;
+                // The seconds before the latest reload are the end of its baseline.
                 if newer.is_reload && reloads_seen == 1 {
                     full_resolution_age_ms = age_ms + JUST_BEFORE_MS;
                 }
@@ -254,6 +256,7 @@ impl<'a> History<'a> {
     pub fn prorated_between(self, times: Range<Timestamp>) -> Counts {
         let prorate = |(span, slice): (Range<Timestamp>, &Slice)| {
             let overlap_ms = span.end.min(times.end).since(span.start.max(times.start));
+            // Zipping the counts with themselves scales each of them.
             slice.counts.zip(slice.counts, |count, _| {
                 count
                     .saturating_mul(overlap_ms)
@@ -358,7 +361,11 @@ mod tests {
     proptest! {
         #[test]
         fn merging_loses_no_count_and_keeps_the_last_reload_exact(
-            samples in prop::collection::vec((1..3_000_u64, 0..500_u64, prop::bool::weighted(0.02)), 1..1_500),
+            // Each sample is (milliseconds, requests, is_reload).
+            samples in prop::collection::vec(
+                (1..3_000_u64, 0..500_u64, prop::bool::weighted(0.02)),
+                1..1_500,
+            ),
         ) {
             let mut timeline = Timeline::default();
             let mut now = Timestamp(1_000);
@@ -390,6 +397,8 @@ mod tests {
     #[test]
     fn only_memory_that_keeps_rising_counts_as_growth() {
         let leak: fn(u64) -> u64 = |second| 60 + 20 * second;
+        // Each case: the memory before a reload, the seconds since, the memory at each of these
+        // seconds, and whether that counts as growth.
         for (what, former_mebibytes, seconds, mebibytes, grows) in [
             ("a leak", 70, 5, leak, true),
             ("a slow leak", 70, 3_000, |second| 60 + second / 20, true),

@@ -16,6 +16,7 @@ pub(super) fn apply_aliases<'a>(
     if record.aliases.is_empty() || !given.keys().any(|name| record.aliases.contains_key(name)) {
         return Cow::Borrowed(given);
     }
+
     let current_fields = given
         .iter()
         .filter(|(name, _)| !record.aliases.contains_key(*name));
@@ -50,6 +51,7 @@ fn move_to_new_names(
     }
 }
 
+/// Sets the value at `path` unless there is one, and creates the records on the way.
 fn set_if_unset(config: &mut Map<String, Value>, path: &[String], value: Value) {
     match path {
         [] => {}
@@ -63,9 +65,10 @@ fn set_if_unset(config: &mut Map<String, Value>, path: &[String], value: Value) 
             let inner = config
                 .entry(name.clone())
                 .or_insert_with(|| Value::Object(Map::new()));
+            // An empty list can stand for an empty record, because Lua has one type for both.
+            let is_record_unset = inner.is_null() || inner.as_array().is_some_and(Vec::is_empty);
             // Kong returns `redis_host: null` beside `redis: null`; this must not create a record.
-            if !value.is_null() && (inner.is_null() || inner.as_array().is_some_and(Vec::is_empty))
-            {
+            if is_record_unset && !value.is_null() {
                 *inner = Value::Object(Map::new());
             }
             if let Some(inner) = inner.as_object_mut() {

@@ -1,4 +1,7 @@
 //! Tests which configurations count as equal, and which body is sent to Kong.
+//!
+//! The schemas and their defaults are in `testdata/schemas.json`. `shapes` is an invented plugin
+//! with lists, maps and nested records.
 
 use serde_json::json;
 
@@ -28,8 +31,10 @@ fn assert_equivalent(plugin: &str, one: Value, other: Value) {
 fn defaults_are_filled_in() {
     let redis =
         json!({"host": null, "port": 6379, "username": null, "password": null, "ssl": false});
-    let filled = json!({"minute": 5, "limit_by": "consumer", "fault_tolerant": true, "error_code": 429, "sync_rate": -1,
-        "redis": redis});
+    let filled = json!({
+        "minute": 5, "limit_by": "consumer", "fault_tolerant": true, "error_code": 429,
+        "sync_rate": -1, "redis": redis
+    });
     assert_eq!(
         canonical_form("rate-limiting", json!({"minute": 5})),
         filled
@@ -47,14 +52,12 @@ fn an_explicit_null_differs_from_the_default_unless_the_field_is_required() {
 
 #[test]
 fn a_records_default_applies_only_if_the_record_is_missing() {
-    assert_eq!(
-        canonical_form("shapes", json!({}))["queue"]["max_batch_size"],
-        200
-    );
-    assert_eq!(
-        canonical_form("shapes", json!({"queue": {"max_retry_time": 1}}))["queue"]["max_batch_size"],
-        1
-    );
+    // The record `queue` defaults to a batch size of 200, but the field itself to 1.
+    let without_queue = canonical_form("shapes", json!({}));
+    assert_eq!(without_queue["queue"]["max_batch_size"], 200);
+
+    let with_queue = canonical_form("shapes", json!({"queue": {"max_retry_time": 1}}));
+    assert_eq!(with_queue["queue"]["max_batch_size"], 1);
 }
 
 #[test]

@@ -79,6 +79,8 @@ impl ConfigBuilder {
     fn copy_generated(&mut self, field: &Field, live: Option<&Value>, path: &str) -> Option<Value> {
         match &field.kind {
             _ if field.is_generated() => live.cloned(),
+            // Kong would create the missing record from its default. Send it only if it must keep
+            // a generated value.
             Kind::Record(inner) if field.required => {
                 let default = field
                     .default
@@ -93,6 +95,7 @@ impl ConfigBuilder {
         }
     }
 
+    /// Copies one wanted value with its masks replaced. `field` is `None` if the schema lacks it.
     fn build_value(
         &mut self,
         field: Option<&Field>,

@@ -58,6 +58,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         let body = build_body(wanted, &pair.id, config, live.as_ref());
         let schema = Some(wanted.schema);
         let new = comparable_form(&body, schema);
+        // An entity that changes its id is re-created, so it is shown like a new one.
         let old = match &live {
             Some(live) if pair.keeps_id() => comparable_form(live, schema),
             _ => default_form(schema),

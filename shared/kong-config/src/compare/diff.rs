@@ -1,4 +1,4 @@
-//! The fields in which two entities differ.
+//! Lists the fields in which a plugin's configuration in Kong differs from the wanted one.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! A plugin entity as the body of a request, and in the form in which entities are compared.
+//! Two JSON forms of a plugin's configuration (an *entity* in Kong): the body that is sent to the
+//! Admin API, and a normalized form in which the wanted and the live entity can be compared.
 
 use std::collections::BTreeSet;
 

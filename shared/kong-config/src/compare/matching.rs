@@ -47,6 +47,7 @@ impl Match<'_> {
     }
 }
 
+/// Validates the entries. Of two with the same scope or id, the later one gets the problem.
 pub(super) fn resolve_entries<'a>(
     input: &Input<'a>,
     objects: &Index,

@@ -15,6 +15,7 @@ use crate::scope::{Index, ResolveError};
 /// An entry without problems of its own.
 #[derive(Clone, Debug)]
 pub(super) struct ResolvedEntry<'a> {
+    /// The caller's number of the entry.
     pub index: usize,
     pub entry: &'a Entry,
     pub schema: &'a Schema,
@@ -146,14 +147,17 @@ fn check_instance_name(entry: &Entry, report: &mut ProblemCollector) {
     }
 }
 
+/// Printable characters except `,` and `/`, which separate tags in Kong's queries.
+fn is_valid_tag_char(c: char) -> bool {
+    let is_printable = !c.is_ascii() || (' '..='~').contains(&c);
+    is_printable && !matches!(c, ',' | '/')
+}
+
 fn check_tags(entry: &Entry, report: &mut ProblemCollector) {
-    // Printable characters except `,` and `/`, which separate tags in Kong's queries.
-    let is_valid_char =
-        |c: char| (' '..='~').contains(&c) && !matches!(c, ',' | '/') || !c.is_ascii();
     for tag in entry
         .tags
         .iter()
-        .filter(|tag| tag.is_empty() || !tag.chars().all(is_valid_char))
+        .filter(|tag| tag.is_empty() || !tag.chars().all(is_valid_tag_char))
     {
         let message =
             format!("the tag `{tag}` must not be empty or contain `,`, `/` or control characters");
@@ -161,8 +165,8 @@ fn check_tags(entry: &Entry, report: &mut ProblemCollector) {
     }
 }
 
-/// Kong rejects a plugin whose protocols exclude its route, or all routes of its service. Its
-/// validation endpoint does not check this, and a write only if the entity names protocols.
+/// Kong rejects a plugin whose protocols exclude its route, or all routes of its service. Kong's
+/// validation endpoint misses this. Only a write fails, and only if the entity names protocols.
 fn check_protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut ProblemCollector) {
     let Some(plugin_protocols) = &entry.protocols else {
         return;

@@ -1,4 +1,5 @@
 //! Compares entries with the fake Kong, whose services, routes and consumers are `a`, `b` and `c`.
+//! The id of `a` is `a-id`. `testdata/schemas.json` has the plugins, such as the invented `shapes`.
 
 use kctl_shared::codes::Code;
 use serde_json::{Value, json};
@@ -23,7 +24,8 @@ fn id(number: u8) -> String {
 }
 
 impl Fixture {
-    /// A Kong with these entities; `kctl` manages them all.
+    /// A Kong with these entities, each given as the last digit of its id and its body. kctl
+    /// manages them all.
     fn new<const N: usize>(plugins: [(u8, Value); N]) -> Self {
         let mut fixture = Self {
             kong: Kong::new(),
@@ -114,8 +116,10 @@ fn a_change_names_the_fields_and_has_the_whole_body() {
         field("config.redis.password", json!("****"), json!("****"), true)
     );
 
-    let body = json!({"id": id(1), "name": "rate-limiting", "service": {"id": "a-id"}, "enabled": true,
-        "config": {"minute": 6, "redis": {"password": "new"}}, "tags": ["kctl", "x"]});
+    let body = json!({
+        "id": id(1), "name": "rate-limiting", "service": {"id": "a-id"}, "enabled": true,
+        "config": {"minute": 6, "redis": {"password": "new"}}, "tags": ["kctl", "x"]
+    });
     assert_eq!(json!(change.body), body);
 }
 
@@ -173,6 +177,8 @@ fn an_id_moves_to_another_scope() {
     let fixture = Fixture::new([(1, json!({"name": "oauth2"}))]);
     let moved = json!({"name": "oauth2", "id": id(1), "scope": {"route": "a"}});
     let comparison = fixture.compare([moved, json!({"name": "oauth2"})]);
+
+    // The route's entry takes the id, so the global entity is re-created with a derived one.
     let new = derived_id("oauth2", &Scope::default(), |_| false);
     assert_eq!(
         comparison.ids,
@@ -194,6 +200,7 @@ fn an_id_moves_to_another_scope() {
 #[test]
 fn entities_of_others_are_left_alone_unless_adopted() {
     let mut fixture = Fixture::new([(1, json!({"name": "oauth2"}))]);
+    // Make the entity another tool's: disown it, and write it again without kctl's tag.
     fixture.owned.clear();
     fixture
         .kong

@@ -81,7 +81,8 @@ impl Budget {
     pub fn charge_copies(&mut self, values: usize) -> Result<(), FatalError> {
         if values > self.copies {
             self.copies = 0;
-            let message = "anchors and shared configurations make more than a million copies of values, or 64 MB of text";
+            let message = "anchors and shared configurations make more than a million copies of \
+                values, or 64 MB of text";
             return fail(message, "share smaller parts, or split the files");
         }
         self.copies -= values;

@@ -17,7 +17,9 @@ const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
 #[derive(Debug, Default)]
 pub(super) struct Header<'a> {
     has_version: bool,
+    /// The workspace's name, and the line that sets it.
     pub workspace: Option<(String, FileLine)>,
+    /// The `select_tags` of each file.
     pub selection: Selection,
     /// The shared configurations of `_plugin_configs` by name, each with its number of values.
     pub configs: BTreeMap<&'a str, (&'a Node, usize)>,
@@ -47,8 +49,8 @@ impl<'a> Header<'a> {
         }
     }
 
-    /// Without any version, the files are probably something else, and reading them as "no plugins"
-    /// would be dangerous.
+    /// Reports a problem if no file has a `_format_version`. The files are then probably something
+    /// else, and reading them as "no plugins" would be dangerous.
     pub fn require_version(&self, problems: &mut DeckProblems) {
         if !self.has_version && problems.is_empty() {
             let at = FileLine { file: 0, line: 1 };
@@ -123,6 +125,7 @@ impl<'a> Header<'a> {
     fn read_shared_configs(&mut self, node: &'a Node, problems: &mut DeckProblems) {
         for (key, value) in field::read_map(node, "_plugin_configs", problems) {
             let path = format!("_plugin_configs.{}", key.text);
+            // Reports a configuration that is no map.
             field::read_map(value, &path, problems);
             if let Some((other, _)) = self.configs.insert(&key.text, (value, value.size().values)) {
                 let message = format!(

@@ -1,4 +1,5 @@
-//! The line of each field of a plugin, so that later checks can point at a value.
+//! Remembers the line of each field of a plugin in a decK file, so that later checks can point at a
+//! value.
 
 use super::problem::FileLine;
 

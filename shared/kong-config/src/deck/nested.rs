@@ -1,4 +1,4 @@
-//! Finds the plugins at the top of a file and under services, routes, consumers and consumer
+//! Finds the plugins at the top of a decK file and under services, routes, consumers and consumer
 //! groups.
 //!
 //! All other entities are only counted, because kctl leaves them to decK.
@@ -52,6 +52,7 @@ impl<'a> Entities<'a> {
         if correction.is_none() && !kind.starts_with('_') && is_entity_list {
             return self.count(kind, list.elements().len());
         }
+
         let hint = match correction {
             Some(correction) => format!("did you mean {correction}?"),
             None => {
@@ -89,6 +90,7 @@ impl<'a> Entities<'a> {
         }
     }
 
+    /// Reads the plugins and other entities that are nested in one entity.
     fn read_children(
         &mut self,
         kind: &str,
@@ -102,7 +104,8 @@ impl<'a> Entities<'a> {
                 "plugins" => {
                     let parent = Parent::new(kind, entity);
                     if parent.is_none() && !value.elements().is_empty() {
-                        let message = "plugins need a service, route, consumer or group with a name or id around them";
+                        let message = "plugins need a service, route, \
+                            consumer or group with a name or id around them";
                         let hint = "add a name, or move the plugins to the top";
                         problems.add(FIELD_INVALID, value.at, &path(), message, hint);
                     }

@@ -15,6 +15,7 @@ pub(super) struct Node {
 pub(super) enum Kind {
     /// Written without quotes, so [`interpret_scalar`] decides what it is.
     Plain(String),
+    /// Certainly text, for example because it is in quotes.
     Text(String),
     List(Vec<Node>),
     Map(Vec<(Key, Node)>),

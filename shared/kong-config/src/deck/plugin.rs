@@ -3,6 +3,8 @@
 //! The entry also inherits from its surroundings: the file's `select_tags`, the entity that the
 //! plugin is nested in, and the shared configuration that `_config` names.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 use super::budget::Budget;
@@ -33,21 +35,9 @@ pub(super) fn read(
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> (Entry, LineTree) {
-    let mut entry = Entry {
-        name: String::new(),
-        id: None,
-        scope: Scope::default(),
-        instance_name: None,
-        config: Map::new().into(),
-        enabled: true,
-        protocols: None,
-        tags: header
-            .selection
-            .tags_of(plugin.node.at.file)
-            .cloned()
-            .collect(),
-        ordering: None,
-    };
+    let mut entry = default_entry();
+    let select_tags = header.selection.tags_of(plugin.node.at.file);
+    entry.tags.extend(select_tags.cloned());
 
     let mut lines = LineTree {
         key: None,
@@ -86,6 +76,7 @@ pub(super) fn read(
                 report_wrong_type("a map", node, &path, problems)
             }
             "config" | "ordering" => {}
+            // The remaining known fields are references, such as `service`.
             _ => match ScopeKind::ALL
                 .into_iter()
                 .find(|part| part.as_str() == name)
@@ -103,14 +94,7 @@ pub(super) fn read(
         });
     }
 
-    // `name:` without a value was reported above; this covers no `name`, and `name: null`.
-    if plugin
-        .node
-        .get("name")
-        .is_none_or(|name| name.is_null() && !name.is_missing())
-    {
-        problems.add_nameless_plugin(plugin.node.at, &plugin.path);
-    }
+    require_name(plugin, problems);
     if let Some(parent) = plugin.parent {
         entry.scope.set(parent.scope_kind, Some(parent.reference()));
     }
@@ -128,6 +112,29 @@ pub(super) fn read(
     entry.config = config.into();
     set_config_lines(&mut lines, config_lines);
     (entry, lines)
+}
+
+fn default_entry() -> Entry {
+    Entry {
+        name: String::new(),
+        id: None,
+        scope: Scope::default(),
+        instance_name: None,
+        config: Map::new().into(),
+        enabled: true,
+        protocols: None,
+        tags: BTreeSet::new(),
+        ordering: None,
+    }
+}
+
+/// Reports a plugin without `name`, or with `name: null`. [`field::read_text`] has already reported
+/// a `name:` without a value.
+fn require_name(plugin: &PluginNode, problems: &mut DeckProblems) {
+    let name = plugin.node.get("name");
+    if name.is_none_or(|name| name.is_null() && !name.is_missing()) {
+        problems.add_nameless_plugin(plugin.node.at, &plugin.path);
+    }
 }
 
 /// Attaches the lines of the configuration's values, even if the plugin has only `_config`.
@@ -242,12 +249,13 @@ fn read_reference(
 
 /// Reports a field that has no effect here, unless it may be ignored.
 fn check_other_field(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
-    let is_empty = node.is_null() || node.is_list() && node.elements().is_empty();
+    let is_empty = node.is_null() || (node.is_list() && node.elements().is_empty());
     // Kong 1 wrote this default into every plugin.
     let is_old_default = name == "run_on" && node.scalar_text() == Some("first");
     if UNSUPPORTED_FIELDS.contains(&name) {
         if !is_empty && !is_old_default {
-            let message = "kctl does not support this field, and the plugin would do something else without it";
+            let message = "kctl does not support this field, \
+                and the plugin would do something else without it";
             problems.add(
                 problem::UNSUPPORTED,
                 node.at,

@@ -1,4 +1,4 @@
-//! What is wrong with a file: the place, the reason, and the next thing to do.
+//! What is wrong with a decK file: the place, the reason, and the next thing to do.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -66,6 +66,7 @@ pub struct DeckProblem {
 /// A line of one of the files, small enough to be kept for every value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FileLine {
+    /// The index of the file among those that are read together.
     pub file: u32,
     pub line: u32,
 }

@@ -1,4 +1,4 @@
-//! What a value without quotes means: text, a number, a boolean or null.
+//! Decides what a YAML value without quotes means: text, a number, a boolean or null.
 //!
 //! decK and Kong follow YAML 1.1, where `no` is false and `0755` is octal. A value is ambiguous if
 //! the two disagree.
@@ -34,6 +34,7 @@ pub(crate) fn interpret_scalar(text: &str) -> Meaning {
     Meaning::Plain(value)
 }
 
+/// Reads the text as a number if it is one, and otherwise keeps it as text.
 fn parse_number(text: &str) -> Meaning {
     let as_text = || Meaning::Plain(Value::String(text.to_owned()));
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -74,6 +75,7 @@ fn parse_integer(digits: &str) -> Option<u64> {
         [b'0', _, ..] if !digits.contains(['8', '9']) => (&digits[1..], 8),
         _ => (digits, 10),
     };
+    // `from_str_radix` would accept the sign in `0x+1`.
     if digits.starts_with('+') {
         None
     } else {
@@ -97,14 +99,15 @@ pub(super) fn is_surely_text(text: &str) -> bool {
     let is_keyword = keywords
         .iter()
         .any(|keyword| text.eq_ignore_ascii_case(keyword));
-    !is_keyword
-        && !without_underscores.is_empty()
-        && [text, &without_underscores]
-            .iter()
-            .all(|text| matches!(interpret_scalar(text), Meaning::Plain(Value::String(_))))
-        && !without_underscores.starts_with("0x")
-        && !is_time(&without_underscores)
-        && !is_date(text)
+    let is_read_as_text = [text, &without_underscores]
+        .iter()
+        .all(|text| matches!(interpret_scalar(text), Meaning::Plain(Value::String(_))));
+    // Other readers know more notations than `interpret_scalar`, such as `0x1.8p1`.
+    let may_be_number = without_underscores.is_empty()
+        || without_underscores.starts_with("0x")
+        || is_time(&without_underscores);
+
+    is_read_as_text && !is_keyword && !may_be_number && !is_date(text)
 }
 
 /// `12:30` is a number to the base of 60 for Kong.

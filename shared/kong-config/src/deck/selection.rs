@@ -1,4 +1,4 @@
-//! Decides which `select_tags` the plugins of each file get.
+//! Decides which `_info.select_tags` the plugins of each decK file get.
 //!
 //! A *prune* deletes the configurations that have these tags but are not in the files. decK joins
 //! the tags of all files, so one team's prune can later delete the plugins of another. Here, tags
@@ -27,6 +27,7 @@ impl Selection {
     }
 
     /// Gives the tags of the header-only files to each file that has plugins but no tags.
+    /// `roots` are the parsed files, and `plugins` the lines of all their plugins.
     pub fn inherit_tags(
         &mut self,
         roots: &[Node],

@@ -73,6 +73,7 @@ pub(super) fn render(
     let mut failed_lines = Vec::new();
 
     while let Some(start) = rest.find(OPEN) {
+        // Copy a comment unchanged, to the end of its line.
         if out.is_comment(&rest[..start]) {
             let end = rest[start..]
                 .find('\n')
@@ -90,16 +91,7 @@ pub(super) fn render(
         };
         let value = match expression::evaluate(rest, env) {
             Ok((value, length)) => {
-                let (expression, after) = rest.split_at(length);
-                // As in Go, `${{- ` and ` -}}` remove the white space before and after.
-                if expression.starts_with("- ") {
-                    out.trim();
-                }
-                rest = after;
-                if expression.ends_with(" -}}") {
-                    rest = after.trim_start();
-                    out.skip(&after[..after.len() - rest.len()]);
-                }
+                rest = skip_expression(rest, length, &mut out);
                 if value.len() > bytes_left {
                     let message = "the values of all expressions are larger than 16 MiB";
                     problems.add(TEMPLATE, at, "", message, "use smaller values");
@@ -111,8 +103,7 @@ pub(super) fn render(
                 // Go on with a placeholder, so that all bad expressions are reported at once.
                 problems.add(TEMPLATE, at, "", error.message, error.hint);
                 failed_lines.push(at);
-                let line = rest.split('\n').next().unwrap_or_default();
-                rest = &rest[line.find(CLOSE).map_or(line.len(), |end| end + CLOSE.len())..];
+                rest = skip_invalid_expression(rest);
                 PLACEHOLDER.to_owned()
             }
         };
@@ -129,6 +120,29 @@ pub(super) fn render(
         lines: out.lines,
         expression_lines,
     }
+}
+
+/// Returns what follows the expression in the first `length` bytes of `text`. As in Go, `${{- ` and
+/// ` -}}` also remove the white space before and after it.
+fn skip_expression<'a>(text: &'a str, length: usize, out: &mut Output) -> &'a str {
+    let (expression, after) = text.split_at(length);
+    if expression.starts_with("- ") {
+        out.trim();
+    }
+    if !expression.ends_with(" -}}") {
+        return after;
+    }
+
+    let rest = after.trim_start();
+    out.skip(&after[..after.len() - rest.len()]);
+    rest
+}
+
+/// Returns what follows the next `}}` of the line, or else the end of the line.
+fn skip_invalid_expression(text: &str) -> &str {
+    let line = text.split('\n').next().unwrap_or_default();
+    let end = line.find(CLOSE).map_or(line.len(), |at| at + CLOSE.len());
+    &text[end..]
 }
 
 /// The expanded text so far.

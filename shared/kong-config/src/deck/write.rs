@@ -33,14 +33,14 @@ pub fn write(entries: &[Entry], select_tags: &BTreeSet<String>) -> String {
     out
 }
 
-/// Elements of a list whose dashes have this indentation.
+/// Formats a YAML list whose dashes have this indentation.
 pub(crate) fn format_block_list(indent: usize, elements: &[Value]) -> String {
     let mut out = " ".repeat(indent);
     write_list(&mut out, indent, elements);
     out
 }
 
-/// A value in one line that is both JSON and YAML.
+/// Formats a value in one line that is both JSON and YAML.
 pub(crate) fn format_flow(value: &Value) -> String {
     let escaped = |c: char| {
         if needs_escape(c) {

@@ -55,6 +55,7 @@ pub(super) fn parse(
                 (at, loader.handle_event(event, at, problems))
             }
             Err(error) => {
+                // An invisible no-break space is the likelier cause than what the parser reports.
                 let no_break_line = reason::find_no_break_space(&text.text);
                 let at = FileLine {
                     file,
@@ -71,6 +72,7 @@ pub(super) fn parse(
             }
         };
         if let Err(FatalError { message, hint }) = result {
+            // Templates were expanded before parsing, so an inserted value may be the cause.
             let hint = if text.has_expression(at.line) {
                 "put the expression ${{ … }} in single quotes"
             } else {

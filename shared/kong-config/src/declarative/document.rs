@@ -1,4 +1,5 @@
-//! Reads YAML and JSON like Kong, and remembers where each value stands in the text.
+//! Parses a declarative file (YAML or JSON) like Kong, into two parallel trees: its values, and a
+//! [`Layout`] with the position of each value in the text. Edits use it to patch one entry.
 //!
 //! Kong uses the first document and the last of two equal keys. A merge key (`<<`) never overrides
 //! a value.
@@ -14,7 +15,8 @@ use crate::deck::problem::FatalError;
 use crate::deck::scalar::{Meaning, interpret_scalar};
 use crate::deck::yaml::{Anchors, NO_ANCHOR, parser, reason};
 
-/// The way from the top of a file to an entity: the key of each list and the position in it.
+/// The way from the top of a file to an entity: the key of each list and the position in it, as in
+/// `[("services", 0), ("routes", 2)]`.
 pub(super) type Path = Vec<(String, usize)>;
 
 pub(super) struct Document<'a> {
@@ -93,7 +95,7 @@ impl<'a> Document<'a> {
         })
     }
 
-    /// A key of a map and its value, if the map itself has it.
+    /// The layouts of the key `name` and of its value, unless the map has it only through `<<`.
     pub fn field<'b>(&self, map: &'b Layout, name: &str) -> Option<&'b [Layout; 2]> {
         let (fields, _) = map.children.as_chunks::<2>();
         fields
@@ -263,7 +265,9 @@ pub(super) fn parse_unquoted(text: &str) -> Value {
 fn build_map(keys_and_values: Vec<Value>) -> Map<String, Value> {
     let mut map = Map::new();
     let mut rest = keys_and_values.into_iter();
-    while let (Some(key), Some(value)) = (rest.next(), rest.next()) {
+    while let Some(key) = rest.next()
+        && let Some(value) = rest.next()
+    {
         if key != "<<" {
             map.insert(
                 key.as_str().map_or_else(|| key.to_string(), str::to_owned),
@@ -271,6 +275,8 @@ fn build_map(keys_and_values: Vec<Value>) -> Map<String, Value> {
             );
             continue;
         }
+
+        // The value of `<<` is a map or a list of maps.
         let sources = value
             .as_array()
             .map_or(std::slice::from_ref(&value), Vec::as_slice);

@@ -1,7 +1,10 @@
 //! Changes plugin configurations in a declarative file, and proves that nothing else changes.
 //!
 //! An *entry* is a configuration that kctl wants; a *row* is an element of a `plugins` list in the
-//! file. [`Edit::apply`] has three steps:
+//! file. Their *parents* are the service, route, consumer or consumer group that they are limited
+//! to. To *fit* a row is to set aside the values that the plugin's schema has no fields for.
+//!
+//! [`Edit::apply`] has three steps:
 //!
 //! 1. Plan which rows to replace, remove and add.
 //! 2. Make each change twice: as a patch of the text, and in a copy of the parsed values.
@@ -29,29 +32,32 @@ use crate::scope::ScopeKind;
 /// All that kctl may change in a declarative configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Edit {
-    /// Each takes the place of the entry with its plugin and scope, or is added.
+    /// Each takes the place of the row with its plugin and scope, or is added.
     pub put: Vec<Entry>,
     /// Ids in `put` that are new. They must not replace a row that the file's owner wrote.
     pub created: BTreeSet<String>,
     /// Ids of configurations to delete.
     pub delete: BTreeSet<String>,
-    /// By id: the plugins of configurations that are deleted only if kctl wrote them, because the
-    /// plugin is being removed.
+    /// Configurations of plugins that are being removed: the plugin's name by id. Their rows are
+    /// deleted only if kctl wrote them.
     pub withdraw: BTreeMap<String, String>,
     /// By plugin: the schemas of the running releases, which the entries in `put` are fitted to.
     pub schemas: BTreeMap<String, Schema>,
 }
 
-/// Changes of lists `plugins`, by the entity that has the list.
+/// The changes of each `plugins` list, by the path of the entity that has the list.
 #[derive(Default)]
 struct Plan {
-    /// By position; `None` removes an entry.
+    /// The new rows by their position in the list; `None` removes a row.
     replaced: BTreeMap<Path, BTreeMap<usize, Option<Value>>>,
     added: BTreeMap<Path, Vec<Value>>,
 }
 
-/// Like [`Entity::parents`].
+/// For a field such as `service`, the position of that parent in [`Entities::all`].
 type Parents<'a> = BTreeMap<&'a str, usize>;
+
+/// The rows of a file, by their plugin's name and their parents.
+type RowsByScope<'a> = HashMap<(Option<&'a str>, Parents<'a>), Vec<&'a Entity<'a>>>;
 
 impl Edit {
     /// The text with these changes. Kong reads every other value of it as before.
@@ -78,6 +84,7 @@ impl Edit {
         // Replacing has moved the offsets. Errors still name the lines of the original text.
         let after_replacing = Document::parse(&text)?;
         change_lists(&original, &added, |lists| {
+            // Appending fails if the list ends in a text block, whose value would change.
             add_rows(&after_replacing, lists, Side::Back)
                 .or_else(|| add_rows(&after_replacing, lists, Side::Front))
         })
@@ -99,17 +106,19 @@ impl Edit {
             };
             let is_removed = difference.kind == DifferenceKind::OnlyRunning
                 && withdrawn_plugins.contains(plugin);
-            !is_removed
-                && difference
-                    .id
-                    .as_ref()
-                    .is_none_or(|id| !edited_ids.contains(id))
+            let is_edited = difference
+                .id
+                .as_ref()
+                .is_some_and(|id| edited_ids.contains(id));
+            !is_removed && !is_edited
         });
         differences
     }
 
+    /// Decides which rows to replace, add and remove.
     fn plan(&self, document: &Document) -> Result<Plan, DeclarativeError> {
         let entities = Entities::new(&document.value);
+        let rows_by_scope = group_by_scope(&entities);
         let mut plan = Plan::default();
 
         // These rows are removed at the end, unless an entry takes their place.
@@ -120,54 +129,25 @@ impl Edit {
             .map(|row| &row.path)
             .collect();
 
-        let mut by_scope: HashMap<_, Vec<&Entity>> = HashMap::new();
-        for row in entities.plugins() {
-            by_scope
-                .entry((row.key(), row.parents.clone()))
-                .or_default()
-                .push(row);
-        }
-
         for entry in &self.put {
-            let subject = entry.scope.subject(&entry.name);
             let parents = find_parents(document, &entities, entry)?;
-            let same_scope = by_scope.get(&(Some(&entry.name), parents.clone()));
-            // Among several rows, prefer the one with the entry's id, then an obsolete one.
-            let old_row = same_scope.and_then(|rows| {
-                rows.iter()
-                    .min_by_key(|row| (row.id != entry.id, !self.is_obsolete(row, &put_ids)))
-            });
-            if let Some(foreign_row) = old_row.filter(|row| !self.may_replace(entry, row)) {
-                let message = format!("the file already has {subject}, which kctl does not manage");
-                let hint = "remove it there, or reload Kong and take it over with --adopt";
-                return Err(document.error_at(
-                    nearest_layout(document, &foreign_row.path),
-                    message,
-                    hint,
-                ));
-            }
-
-            // Only nesting can attach a plugin to an entity without a name and an id.
-            let nameless = parents
-                .values()
-                .copied()
-                .find(|parent| entities.all[*parent].id.is_none());
-            let nested_in = old_row.map_or(nameless, |row| row.nested_in);
-            let new_row = finish_row(
-                build_row(entry, &entities, &parents, nested_in),
-                self.schemas.get(&entry.name),
-            );
+            let schema = self.schemas.get(&entry.name);
+            let same_scope = rows_by_scope.get(&(Some(entry.name.as_str()), parents.clone()));
+            let old_row = same_scope.and_then(|rows| self.choose_row(entry, rows, &put_ids));
 
             if let Some(old_row) = old_row {
-                obsolete_rows.remove(&old_row.path);
-                if new_row.as_object() != Some(old_row.fields) {
-                    plan.replace(&old_row.path, Some(new_row));
+                if !self.may_replace(entry, old_row) {
+                    return Err(foreign_row_error(document, entry, old_row));
                 }
+                obsolete_rows.remove(&old_row.path);
+                let new_row = build_row(entry, &entities, &parents, old_row.nested_in);
+                plan.replace_if_changed(old_row, finish_row(new_row, schema));
             } else {
-                let path = nested_in
-                    .map(|nested_in| entities.all[nested_in].path.clone())
-                    .unwrap_or_default();
-                plan.added.entry(path).or_default().push(new_row);
+                // A new row goes to the top level and refers to its parents. But only nesting can
+                // attach it to a parent that has neither a name nor an id.
+                let nested_in = find_nameless_parent(&entities, &parents);
+                let new_row = build_row(entry, &entities, &parents, nested_in);
+                plan.add(&entities, nested_in, finish_row(new_row, schema));
             }
         }
 
@@ -175,6 +155,22 @@ impl Edit {
             plan.replace(path, None);
         }
         Ok(plan)
+    }
+
+    /// Chooses the row that `entry` replaces, among those of its plugin and scope: preferably the
+    /// one with its id, then one that would be removed anyway.
+    fn choose_row<'a>(
+        &self,
+        entry: &Entry,
+        rows: &[&'a Entity<'a>],
+        put_ids: &BTreeSet<&String>,
+    ) -> Option<&'a Entity<'a>> {
+        // `false` sorts before `true`.
+        rows.iter().copied().min_by_key(|row| {
+            let has_other_id = row.id != entry.id;
+            let would_stay = !self.is_obsolete(row, put_ids);
+            (has_other_id, would_stay)
+        })
     }
 
     /// Whether this edit rewrites, deletes or withdraws the row.
@@ -211,13 +207,8 @@ pub fn refit(
     let mut plan = Plan::default();
     for row in Entities::new(&document.value).plugins() {
         if row.id.as_ref().is_some_and(|id| ids.contains(id)) && has_tag(row.fields) {
-            let new = finish_row(
-                row.fields.clone(),
-                row.key().and_then(|plugin| schemas.get(plugin)),
-            );
-            if new.as_object() != Some(row.fields) {
-                plan.replace(&row.path, Some(new));
-            }
+            let schema = row.key().and_then(|plugin| schemas.get(plugin));
+            plan.replace_if_changed(row, finish_row(row.fields.clone(), schema));
         }
     }
     change_lists(&document, &plan.replaced, |lists| {
@@ -226,14 +217,57 @@ pub fn refit(
 }
 
 impl Plan {
+    /// Adds a row to the plugins of the entity at the position `nested_in`, or to the top level.
+    fn add(&mut self, entities: &Entities, nested_in: Option<usize>, row: Value) {
+        let path = match nested_in {
+            Some(position) => entities.all[position].path.clone(),
+            None => Path::new(),
+        };
+        self.added.entry(path).or_default().push(row);
+    }
+
+    /// An unchanged row is not rewritten, so it keeps its formatting and comments.
+    fn replace_if_changed(&mut self, old_row: &Entity, new_row: Value) {
+        if new_row.as_object() != Some(old_row.fields) {
+            self.replace(&old_row.path, Some(new_row));
+        }
+    }
+
+    /// Replaces the row at `path`; `None` removes it.
     fn replace(&mut self, path: &Path, row: Option<Value>) {
-        if let Some(((_, position), nested_in)) = path.split_last() {
+        // The last step of the path is the row's position in its list.
+        if let Some(((_, position), entity_path)) = path.split_last() {
             self.replaced
-                .entry(nested_in.to_vec())
+                .entry(entity_path.to_vec())
                 .or_default()
                 .insert(*position, row);
         }
     }
+}
+
+fn group_by_scope<'a>(entities: &'a Entities<'a>) -> RowsByScope<'a> {
+    let mut rows: RowsByScope<'a> = HashMap::new();
+    for row in entities.plugins() {
+        rows.entry((row.key(), row.parents.clone()))
+            .or_default()
+            .push(row);
+    }
+    rows
+}
+
+/// The position of a parent that has no id, nor a name from which Kong would derive one.
+fn find_nameless_parent(entities: &Entities, parents: &Parents) -> Option<usize> {
+    parents
+        .values()
+        .copied()
+        .find(|position| entities.all[*position].id.is_none())
+}
+
+fn foreign_row_error(document: &Document, entry: &Entry, row: &Entity) -> DeclarativeError {
+    let subject = entry.scope.subject(&entry.name);
+    let message = format!("the file already has {subject}, which kctl does not manage");
+    let hint = "remove it there, or reload Kong and take it over with --adopt";
+    document.error_at(nearest_layout(document, &row.path), message, hint)
 }
 
 /// The entities of the file that an entry is limited to.
@@ -377,7 +411,8 @@ fn plugins_of<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>
     list.as_array_mut()
 }
 
-/// Changes all lists, or names the first that cannot be changed.
+/// Runs `change` on all lists at once, and returns the new text. If it fails, the error names the
+/// first list that cannot be changed.
 fn change_lists<T>(
     document: &Document,
     lists: &BTreeMap<Path, T>,

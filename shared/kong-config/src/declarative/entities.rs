@@ -22,8 +22,8 @@ pub struct Entity<'a> {
     /// The name of its list, such as `routes`.
     pub kind: &'a str,
     pub fields: &'a Map<String, Value>,
-    /// The id in the file, or the one that Kong derives. `None`: it may be another one after each
-    /// load.
+    /// The id in the file, or the one that Kong derives. `None` if Kong may choose another id at
+    /// each load.
     pub id: Option<String>,
     pub(super) path: Path,
     /// The position of the entity that it is nested in.
@@ -112,6 +112,7 @@ impl<'a> Entities<'a> {
 
     /// The position of the entity that `field: text` refers to.
     pub(super) fn find(&self, field: &str, text: &str) -> Option<usize> {
+        // Ids are indexed in lower case.
         let get = |text: String| self.index.get(&(field, text)).copied();
         get(text.to_owned()).or_else(|| get(text.to_ascii_lowercase()))
     }
@@ -131,10 +132,10 @@ impl<'a> Entities<'a> {
                 .filter_map(Value::as_object);
             for (number, fields) in rows.enumerate() {
                 let path = [path, &[(kind.clone(), number)]].concat();
-                let parents = nested_in
-                    .map(|at| (singular(self.all[at].kind), at))
-                    .into_iter()
-                    .collect();
+                let mut parents = BTreeMap::new();
+                if let Some(position) = nested_in {
+                    parents.insert(singular(self.all[position].kind), position);
+                }
                 let mut entity = Entity {
                     kind,
                     fields,

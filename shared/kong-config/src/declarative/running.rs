@@ -66,9 +66,9 @@ pub enum DifferenceKind {
 }
 
 impl Difference {
-    fn new(how: DifferenceKind, subject: &str, entity: &Entity) -> Self {
+    fn new(kind: DifferenceKind, subject: &str, entity: &Entity) -> Self {
         Self {
-            kind: how,
+            kind,
             subject: subject.to_owned(),
             id: entity.id.clone(),
             plugin: plugin_name(entity).map(str::to_owned),
@@ -115,18 +115,19 @@ pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) 
     for (subject, mut group) in groups {
         group.remove_equal_pairs(file.old_format, schemas);
 
+        // The remaining entities differ. Pair them while both sides have some.
         for written in group.written {
             let change = group
                 .loaded
                 .pop()
                 .and_then(|loaded| compare(written, loaded, file.old_format, schemas));
-            let how = match change {
-                Some(how) => how,
+            let kind = match change {
+                Some(kind) => kind,
                 // Kong hides credentials that have expired.
                 None if written.fields.get("ttl").is_some_and(Value::is_number) => continue,
                 None => DifferenceKind::OnlyInFile,
             };
-            differences.push(Difference::new(how, &subject, written));
+            differences.push(Difference::new(kind, &subject, written));
         }
         for loaded in group.loaded {
             differences.push(Difference::new(
@@ -173,6 +174,7 @@ fn plugin_name<'a>(entity: &Entity<'a>) -> Option<&'a str> {
     }
 }
 
+/// Describes an entity by its kind, name and parents, without ids.
 fn describe_subject(entities: &Entities, entity: &Entity) -> String {
     let describe = |entity: &Entity| match entity.name() {
         Some(name) => format!("{} {name}", singular(entity.kind)),
@@ -203,6 +205,7 @@ fn compare(
     let written_config = take_config(&mut written_fields);
     let loaded_config = take_config(&mut loaded_fields);
 
+    // Compare the entity's own fields. The default of `protocols` depends on the plugin.
     let schema = plugin_name(written).and_then(|name| schemas.plugins.get(name));
     if let Some(schema) = schema {
         written_fields
@@ -214,6 +217,9 @@ fn compare(
         written_fields,
         loaded_fields,
     );
+
+    // Compare the plugin's configuration. It was written for another release if kctl has set some
+    // of its values aside, or if it does not fit the loaded schema.
     let is_for_other_release = whole_config::whole_config(written.fields).is_some()
         || schema.is_some_and(|schema| !check(schema, &written_config).is_empty());
     fields.extend(
@@ -221,6 +227,7 @@ fn compare(
             .iter()
             .map(|field| format!("config.{field}")),
     );
+
     if written.text("id").is_some() && written.id != loaded.id {
         fields.push("id".to_owned());
     }
@@ -264,6 +271,7 @@ fn find_changed_fields(
     mut loaded: Map<String, Value>,
 ) -> Vec<String> {
     if let Some(schema) = schema {
+        // `build_writable` copies the values that Kong generated, so they are no difference.
         written = canonicalize(
             schema,
             &build_writable(schema, &written, Some(&loaded)).unwrap_or(written),
@@ -285,6 +293,7 @@ fn is_equivalent(written: &Value, loaded: &Value) -> bool {
             .keys()
             .chain(b.keys())
             .all(|key| is_equivalent(&written[key], &loaded[key])),
+        // A reference is written as `{id: …}` or as the id alone.
         (Value::Object(reference), Value::String(_)) => reference.get("id") == Some(loaded),
         // Kong's export leaves some quotes out.
         (Value::String(text), Value::Number(_) | Value::Bool(_) | Value::Null) => {

@@ -9,18 +9,16 @@ type Fields = Map<String, Value>;
 
 const DEFAULT_TARGET_PORT: u16 = 8000;
 
-/// Gives `written` the form in which Kong stores it. `loaded` is the entity that it is compared
-/// with.
+/// Gives `written`, an entity of a declarative file, the form in which Kong stores it. `loaded` is
+/// the entity in the running Kong that it is compared with. `old_format` is true for a file whose
+/// `_format_version` is below 3.0.
 pub(super) fn expand(kind: &str, written: &mut Fields, loaded: &Fields, old_format: bool) {
     let stored = match kind {
         "services" => written
             .remove("url")
             .and_then(|url| split_url(url.as_str()?)),
         "routes" => Some(rewrite_route(written, old_format)),
-        "targets" => text(written, "target").map(|target| match split_port(target) {
-            (host, None) => json!({ "target": format!("{host}:{DEFAULT_TARGET_PORT}") }),
-            _ => Value::Null,
-        }),
+        "targets" => text(written, "target").and_then(add_default_port),
         "upstreams" => Some(resolve_algorithm(written)),
         "basicauth_credentials" => hash_password(written, loaded),
         // The salt is random, so the secret cannot be compared.
@@ -49,15 +47,23 @@ fn text<'a>(fields: &'a Fields, key: &str) -> Option<&'a str> {
     fields.get(key)?.as_str()
 }
 
+fn add_default_port(target: &str) -> Option<Value> {
+    match split_port(target) {
+        (host, None) => Some(json!({ "target": format!("{host}:{DEFAULT_TARGET_PORT}") })),
+        (_, Some(_)) => None,
+    }
+}
+
+/// Splits a service's `url` into four fields. Drops its credentials, query and fragment.
 fn split_url(url: &str) -> Option<Value> {
     let (protocol, rest) = url.split(['?', '#']).next()?.split_once("://")?;
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let (host, port) = split_port(authority.rsplit('@').next()?);
     let port = port.unwrap_or(if protocol == "https" { 443 } else { 80 });
     let path = Some(path).filter(|path| !path.is_empty());
-    Some(
-        json!({"protocol": protocol, "host": host.trim_matches(['[', ']']), "port": port, "path": path}),
-    )
+    // An IPv6 address loses its brackets.
+    let host = host.trim_matches(['[', ']']);
+    Some(json!({"protocol": protocol, "host": host, "port": port, "path": path}))
 }
 
 fn split_port(authority: &str) -> (&str, Option<u16>) {
@@ -67,6 +73,7 @@ fn split_port(authority: &str) -> (&str, Option<u16>) {
     split.unwrap_or((authority, None))
 }
 
+/// A gRPC route does not strip its path, and the paths of an old format are migrated.
 fn rewrite_route(written: &Fields, old_format: bool) -> Value {
     let texts = |key| {
         written

@@ -1,5 +1,5 @@
-//! Replaces, removes and adds entries of lists `plugins` in the text of a file. All other bytes
-//! stay as they are.
+//! Replaces, removes and adds elements (*rows*) of the `plugins` lists in the text of a declarative
+//! file. All other bytes stay as they are. A [`Layout`] tells where a value is in that text.
 //!
 //! The result is only a proposal: [`super::edit`] reads it again and compares it with what it
 //! should mean.
@@ -57,6 +57,7 @@ impl Document<'_> {
         let mut copied_until = 0;
         for Patch { range, text: new } in patches {
             text += self.text.get(copied_until..range.start)?;
+            // The file's last line may lack its line end.
             let adds_lines = range.start == self.text.len() && new.ends_with('\n');
             if adds_lines && !text.ends_with('\n') {
                 text += newline;
@@ -90,6 +91,7 @@ impl Document<'_> {
         let mut patches = Vec::new();
         for (&position, row) in rows {
             let end = list.children.get(position)?.range.end;
+            // A row's range starts after its dash, so search for that from the previous row or key.
             let previous = list.children[..position].last().unwrap_or(key);
             let dash = self.dash_after(previous.range.end)?;
             let lines = self.line_start(dash)..self.line_end(end);
@@ -164,6 +166,7 @@ impl Document<'_> {
         };
 
         match list.form {
+            // The list is written elsewhere, so there is no text to add to.
             Form::Alias => None,
             Form::Block => {
                 let dash = self.dash_after(key.range.end)?;
@@ -227,6 +230,7 @@ impl Document<'_> {
             return Some(vec![Patch::replace(after_colon..value.end, new_list)]);
         }
 
+        // Delete the `[]` or `null`, and start a block list in the next line.
         let start = self.text.get(..value.start)?.trim_end_matches(' ').len();
         let lines = format_block_list(self.column(key.range.start), rows);
         Some(vec![

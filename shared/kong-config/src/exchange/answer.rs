@@ -1,4 +1,8 @@
-//! Answers a [`Question`]: what would the request change in Kong, and which set results from it?
+//! Runs on an agent and answers the control plane's [`Question`]: what would a request change in
+//! Kong's plugin configurations, and which [`ConfigSet`] must be stored afterwards?
+//!
+//! An *entry* is a configuration in the request or in the stored set; an *entity* is one in Kong.
+//! *Objects* are the services, routes and consumers that they refer to. The steps:
 //!
 //! 1. Bring the stored entries up to date: follow renamed objects, and drop the values that the
 //!    running releases have no fields for.
@@ -142,6 +146,7 @@ impl Question {
             // kctl owns an entity by its id, so a lost tag is no difference.
             Some(_) if change.only_adds_tag() && self.stored.owned.contains(&change.id) => false,
             Some(number) => number < requested_count,
+            // A deletion has no entry.
             None => !remaining_ids.contains(change.id.as_str()),
         });
 
@@ -176,6 +181,7 @@ impl Question {
         for Change { id, action, .. } in &comparison.changes {
             set.changed.insert(id.clone());
             if *action == Action::Delete {
+                // kctl deletes only entities that it owns.
                 set.owned.insert(id.clone());
             } else if !live_rows.contains_key(id.as_str()) {
                 set.created.insert(id.clone());
@@ -190,6 +196,7 @@ impl Question {
                     set.parents
                         .insert(id.clone(), index.resolve_ids(&entry.scope));
                 }
+                // Without a database, the ids of objects can differ from node to node.
                 if kong.declarative {
                     entry.scope = index.to_portable(&entry.scope);
                 }
@@ -241,6 +248,7 @@ pub fn compare_usable(
 ) -> (Comparison, BTreeMap<usize, EntryProblem>) {
     let mut owned = owned.clone();
     let mut skipped = BTreeMap::new();
+    // Skipping an entry can cause new problems for others, so repeat until there are none.
     loop {
         let comparison = compare(&Input {
             wanted: wanted.clone(),

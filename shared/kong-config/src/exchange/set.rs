@@ -60,6 +60,7 @@ impl ConfigSet {
 
     /// Records that Kong has this revision. kctl then disowns the deleted ids, because other tools
     /// can use them again.
+    /// `was_refused` tells which ids Kong rejected; those still have to be created.
     pub fn mark_applied(&mut self, was_refused: impl Fn(&str) -> bool) {
         self.owned = self.ids();
         self.changed.clear();

@@ -1,9 +1,10 @@
-//! Requests against a Kong with two routes.
+//! Tests how an agent answers requests to change the stored plugin configurations.
 
 use serde_json::json;
 
 use super::*;
 
+/// A Kong with the routes `ra` and `rb`, and a plugin `p` whose only field is `x`.
 fn kong() -> KongSnapshot {
     let schema =
         json!({"fields": [{"config": {"type": "record", "fields": [{"x": {"type": "number"}}]}}]});
@@ -16,6 +17,7 @@ fn kong() -> KongSnapshot {
     }
 }
 
+/// A request to configure `p` on a route.
 fn request(route: &str) -> Request {
     let entry = json!({"name": "p", "scope": {"route": route}, "config": {"x": 1}});
     Request {
@@ -39,6 +41,8 @@ fn an_unwritten_change_stays_pending_after_the_next_request() {
         ..Question::default()
     }
     .answer(&kong());
+
+    // The request causes one change, but Kong still lacks both entries.
     assert_eq!(second.comparison.changes.len(), 1);
     assert_eq!(second.set.changed.len(), 2);
     assert!(second.set.changed.is_superset(&first.changed));

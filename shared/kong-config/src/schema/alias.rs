@@ -85,6 +85,7 @@ impl Alias {
                     .collect(),
                 _ => value.clone(),
             },
+            // The session plugins translate these values specially.
             (Value::Null, _, "idling_timeout") => json!(0),
             (Value::String(text), _, "authorization_cookie_same_site") if text == "off" => {
                 json!("Default")

@@ -23,9 +23,11 @@ fn types_defaults_and_flags_are_parsed() {
     // From Kong 3.9.1's `key-auth`, shortened.
     let schema = Schema::parse(&json!({"fields": [
         {"consumer": {"reference": "consumers", "eq": null, "type": "foreign"}},
-        {"protocols": {"required": true, "default": ["http", "https"], "type": "set", "elements": {"type": "string"}}},
+        {"protocols": {"required": true, "default": ["http", "https"], "type": "set",
+            "elements": {"type": "string"}}},
         {"config": {"required": true, "type": "record", "fields": [
-            {"key_names": {"type": "array", "default": ["apikey"], "required": true, "elements": {"type": "string"}}},
+            {"key_names": {"type": "array", "default": ["apikey"], "required": true,
+                "elements": {"type": "string"}}},
             {"anonymous": {"type": "string", "description": "…", "some_new_attribute": {"x": 1}}}
         ]}}
     ], "entity_checks": []}))
@@ -79,7 +81,8 @@ fn kong_3_9_names_the_replacement_of_an_old_name() {
 fn kong_3_6_names_the_replacement_in_translate_backwards() {
     let config = json!({"type": "record",
         "fields": [{"redis": {"type": "record", "fields": [{"host": {"type": "string"}}]}}],
-        "shorthand_fields": [{"redis_host": {"type": "string", "translate_backwards": ["redis", "host"]}}]});
+        "shorthand_fields": [
+            {"redis_host": {"type": "string", "translate_backwards": ["redis", "host"]}}]});
     assert_eq!(
         alias_target(config, "redis_host"),
         AliasTarget::At(vec![path(&["redis", "host"])])
@@ -91,7 +94,8 @@ fn without_replaced_with_the_deprecation_message_names_the_replacement() {
     // `opentelemetry` of Kong 3.8 and 3.9.
     let config = json!({"type": "record", "fields": [{"traces_endpoint": {"type": "string"}}],
         "shorthand_fields": [{"endpoint": {"type": "string", "deprecation": {
-            "message": "OpenTelemetry: config.endpoint is deprecated, please use config.traces_endpoint instead"}}}]});
+            "message": "OpenTelemetry: config.endpoint is deprecated, \
+                        please use config.traces_endpoint instead"}}}]});
     assert_eq!(
         alias_target(config, "endpoint"),
         AliasTarget::At(vec![path(&["traces_endpoint"])])
@@ -100,8 +104,10 @@ fn without_replaced_with_the_deprecation_message_names_the_replacement() {
     let field = |name: &str| json!({name: {"type": "integer"}});
     let config = json!({"type": "record",
         "fields": [field("connect_timeout"), field("send_timeout"), field("read_timeout")],
-        "shorthand_fields": [{"timeout": {"type": "integer", "translate_backwards": ["connect_timeout"], "deprecation": {
-            "message": "`timeout` is deprecated, use `connect_timeout`, `send_timeout` and `read_timeout`"}}}]});
+        "shorthand_fields": [{"timeout": {"type": "integer",
+            "translate_backwards": ["connect_timeout"],
+            "deprecation": {"message": "`timeout` is deprecated, \
+                use `connect_timeout`, `send_timeout` and `read_timeout`"}}}]});
     let all = ["connect_timeout", "send_timeout", "read_timeout"].map(|name| path(&[name]));
     assert_eq!(alias_target(config, "timeout"), AliasTarget::At(all.into()));
 }
@@ -142,7 +148,8 @@ fn old_names_without_a_hint_are_looked_up_in_the_tables() {
 fn a_secret_default_is_a_generated_value() {
     // `session` makes a new default at each start of Kong.
     let config = json!({"type": "record", "fields": [
-        {"secret": {"type": "string", "default": "lt9BJW1n5Rfh", "encrypted": true, "referenceable": true}},
+        {"secret": {"type": "string", "default": "lt9BJW1n5Rfh",
+            "encrypted": true, "referenceable": true}},
         {"cookie_name": {"type": "string", "default": "session"}}]});
     assert!(record(config.clone()).fields["secret"].is_generated());
     assert!(!record(config).fields["cookie_name"].is_generated());

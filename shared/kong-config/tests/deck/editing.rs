@@ -12,6 +12,7 @@ use super::cases;
 
 const ID: &str = "00000000-0000-4000-8000-000000000001";
 
+/// An edit that configures the plugin `name` with the id [`ID`] and the one value `note`.
 fn put(name: &str, scope: Value, note: &str) -> Edit {
     let entry = json!({"name": name, "id": ID, "scope": scope, "config": {"note": note}});
     Edit {
@@ -117,7 +118,8 @@ fn files_are_edited_however_they_are_written() {
         "a: b\n  c\n",
         "a:\n- b\n-\n",
         "{a: 1, plugins: , b: 2,}",
-        "{\n\t\"_comment\": \"\\ud83d\\ude00 \\/\",\n\t\"plugins\": [\n\t\t{\"name\": \"acl\"}\n\t]\n}",
+        "{\n\t\"_comment\": \"\\ud83d\\ude00 \\/\",\n\t\"plugins\": [\n\t\t{\"name\": \"acl\"}\n\
+         \t]\n}",
         "{\"a\":1,\"plugins\":null}",
         "_ignore: [&one {name: acl}]\nplugins:\n- *one\n- <<: *one\n  route: r\n",
     ] {
@@ -300,7 +302,8 @@ fn any_file() -> impl Strategy<Value = String> {
             "_ignore: [&defaults {{enabled: false}}, &shared [{{name: acl}}]]\n{}",
             parts.concat()
         );
-        // The reader of these tests confuses anchors that are defined more than twice.
+        // The reader of these tests confuses anchors that are defined more than twice. So remove
+        // the anchor from all lists but the first, which an extra space protects.
         let body = body
             .replacen(": &shared", ":  &shared", 1)
             .replace(": &shared", ":");

@@ -39,13 +39,13 @@ services:
             "CONFIG_FIELD_TYPE kong.yml:9: plugins[1].protocols: expected a list, found text",
             "CONFIG_FIELD_INVALID kong.yml:10: plugins[1].tags[0]: the field has no value",
             "CONFIG_FIELD_TYPE kong.yml:11: plugins[1].config: expected a map, found a list",
-            "CONFIG_UNSUPPORTED kong.yml:12: plugins[1].condition: kctl does not support this field, and the plugin \
-             would do something else without it",
+            "CONFIG_UNSUPPORTED kong.yml:12: plugins[1].condition: \
+             kctl does not support this field, and the plugin would do something else without it",
             "CONFIG_FIELD_UNKNOWN kong.yml:15: services[0].plugin: unknown field",
-            "CONFIG_FIELD_INVALID kong.yml:17: services[0].plugins[0].service: the plugin is nested in the service s, \
-             but names t",
-            "CONFIG_FIELD_INVALID kong.yml:18: services[1].plugins: plugins need a service, route, consumer or \
-             group with a name or id around them",
+            "CONFIG_FIELD_INVALID kong.yml:17: services[0].plugins[0].service: \
+             the plugin is nested in the service s, but names t",
+            "CONFIG_FIELD_INVALID kong.yml:18: services[1].plugins: plugins need a service, \
+             route, consumer or group with a name or id around them",
             "CONFIG_FIELD_INVALID kong.yml:18: services[1].plugins[1].name: the field has no value",
         ]
     );
@@ -135,11 +135,14 @@ fn values_that_decks_and_kongs_readers_understand_differently_need_quotes() {
     assert_eq!(
         problems,
         [
-            "CONFIG_FIELD_INVALID kong.yml:5: plugins[0].config.axis: decK reads this letter as true or false, Kong \
-             reads it as text",
-            "CONFIG_FIELD_INVALID kong.yml:6: plugins[0].config.account: the number has more digits than Kong can store",
-            "CONFIG_FIELD_INVALID kong.yml:7: plugins[0].config.no: decK and Kong do not read this key as text",
-            "CONFIG_FIELD_INVALID kong.yml:8: plugins[0].config.1.10: decK and Kong do not read this key as text",
+            "CONFIG_FIELD_INVALID kong.yml:5: plugins[0].config.axis: \
+             decK reads this letter as true or false, Kong reads it as text",
+            "CONFIG_FIELD_INVALID kong.yml:6: plugins[0].config.account: \
+             the number has more digits than Kong can store",
+            "CONFIG_FIELD_INVALID kong.yml:7: plugins[0].config.no: \
+             decK and Kong do not read this key as text",
+            "CONFIG_FIELD_INVALID kong.yml:8: plugins[0].config.1.10: \
+             decK and Kong do not read this key as text",
         ]
     );
 }
@@ -153,16 +156,20 @@ fn files_that_contradict_each_other_are_reported() {
         ),
         (
             "b.yml",
-            "_format_version: \"4.0\"\n_workspace: two\n_plugin_configs: {p: {}}\n_konnect: {control_plane_name: x}\n",
+            "_format_version: \"4.0\"\n_workspace: two\n_plugin_configs: {p: {}}\n\
+             _konnect: {control_plane_name: x}\n",
         ),
     ]));
     assert_eq!(
         problems,
         [
             "CONFIG_FILE_INVALID b.yml:1: _format_version: unknown version of the format",
-            "CONFIG_FILES_CONFLICT b.yml:2: _workspace: the workspace is two here and one in a.yml:2",
-            "CONFIG_FILES_CONFLICT b.yml:3: _plugin_configs.p: a.yml:3 has a configuration of the same name",
-            "CONFIG_UNSUPPORTED b.yml:4: _konnect: the file is for a control plane in Konnect, not for your own nodes",
+            "CONFIG_FILES_CONFLICT b.yml:2: _workspace: \
+             the workspace is two here and one in a.yml:2",
+            "CONFIG_FILES_CONFLICT b.yml:3: _plugin_configs.p: \
+             a.yml:3 has a configuration of the same name",
+            "CONFIG_UNSUPPORTED b.yml:4: _konnect: the file is for a control plane in Konnect, \
+             not for your own nodes",
         ]
     );
 }
@@ -170,7 +177,8 @@ fn files_that_contradict_each_other_are_reported() {
 #[test]
 fn kctls_own_extension_is_strict() {
     let problems = problem_lines(read_one(
-        "_format_version: \"3.0\"\n_kctl:\n  plugin: []\n  plugins:\n  - {name: x, verson: 1}\n  - version: 1\n",
+        "_format_version: \"3.0\"\n\
+         _kctl:\n  plugin: []\n  plugins:\n  - {name: x, verson: 1}\n  - version: 1\n",
     ));
     assert_eq!(
         problems,

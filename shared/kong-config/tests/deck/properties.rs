@@ -120,7 +120,12 @@ prop_compose! {
     fn any_entry()(
         name in any_name(),
         id in optional(any_name()),
-        scope in (optional(any_name()), optional(any_name()), optional(any_name()), optional(any_name())),
+        scope in (
+            optional(any_name()),
+            optional(any_name()),
+            optional(any_name()),
+            optional(any_name()),
+        ),
         instance_name in optional(any_name()),
         config in any_map(),
         enabled in any::<bool>(),
@@ -131,7 +136,8 @@ prop_compose! {
         let (service, route, consumer, consumer_group) = scope;
         let scope = Scope { service, route, consumer, consumer_group };
         let ordering = ordering.map(Value::Object);
-        Entry { name, id, scope, instance_name, config: config.into(), enabled, protocols, tags, ordering }
+        let config = PackedJson::from(config);
+        Entry { name, id, scope, instance_name, config, enabled, protocols, tags, ordering }
     }
 }
 
@@ -169,7 +175,10 @@ proptest! {
     fn packing_changes_neither_values_nor_their_text(mut config in any_map(), number: f64) {
         config.insert("number".into(), json!(number));
         let packed = PackedJson::from(config.clone());
-        prop_assert_eq!(serde_json::to_string(&packed).unwrap(), serde_json::to_string(&config).unwrap());
+        prop_assert_eq!(
+            serde_json::to_string(&packed).unwrap(),
+            serde_json::to_string(&config).unwrap()
+        );
         prop_assert_eq!(packed.unpack(), config);
     }
 
@@ -177,17 +186,27 @@ proptest! {
     #[test]
     fn libyaml_reads_what_was_written(config in any_map()) {
         let entry = Entry {
-            name: "x".to_owned(), id: None, scope: Scope::default(), instance_name: None, config: config.clone().into(),
-            enabled: true, protocols: None, tags: BTreeSet::new(), ordering: None,
+            name: "x".to_owned(),
+            id: None,
+            scope: Scope::default(),
+            instance_name: None,
+            config: config.clone().into(),
+            enabled: true,
+            protocols: None,
+            tags: BTreeSet::new(),
+            ordering: None,
         };
         let text = write(&[entry], &BTreeSet::new());
-        let read: Value = serde_norway::from_str(&text).map_err(|e| TestCaseError::fail(format!("{e}\n{text}")))?;
+        let read: Value = serde_norway::from_str(&text)
+            .map_err(|e| TestCaseError::fail(format!("{e}\n{text}")))?;
         let expected = if config.is_empty() { Value::Null } else { json!(config) };
         prop_assert_eq!(&read["plugins"][0]["config"], &expected, "{}", text);
     }
 
     #[test]
-    fn the_order_of_entries_and_fields_does_not_matter((mut entries, select_tags) in any_entries()) {
+    fn the_order_of_entries_and_fields_does_not_matter(
+        (mut entries, select_tags) in any_entries(),
+    ) {
         let text = write(&entries, &select_tags);
         entries.reverse();
         for entry in &mut entries {

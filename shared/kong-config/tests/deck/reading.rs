@@ -181,7 +181,8 @@ fn several_files_are_one_configuration() {
     let files = [
         (
             "a.yml",
-            "_format_version: '3.0'\n_info: {select_tags: [a]}\n_plugin_configs: {p: {x: 1}}\nplugins: [{name: one}]",
+            "_format_version: '3.0'\n_info: {select_tags: [a]}\n_plugin_configs: {p: {x: 1}}\n\
+             plugins: [{name: one}]",
         ),
         (
             "b.json",
@@ -251,7 +252,8 @@ certificates:
 
 #[test]
 fn a_file_means_the_same_however_it_was_saved() {
-    let text = "_format_version: \"3.0\"\nplugins:\n- name: x\n  config:\n    text: |\n      a\n      é\n    \
+    let text = "_format_version: \"3.0\"\nplugins:\n\
+        - name: x\n  config:\n    text: |\n      a\n      é\n    \
                 list: [1, 2]\n";
     let expected = read_one(text).unwrap();
     let utf16 = |text: &str| {

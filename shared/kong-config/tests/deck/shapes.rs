@@ -62,7 +62,8 @@ fn inheriting_from_two_different_headers_is_rejected() {
 
 #[test]
 fn empty_lists_and_maps_stand_for_each_other() {
-    let swapped = "- {name: acl, config: [], tags: {}, ordering: []}\n_info: []\n_plugin_configs: []\n\
+    let swapped = "- {name: acl, config: [], tags: {}, ordering: []}\n_info: []\n\
+        _plugin_configs: []\n\
         routes: {}\nservices: [{name: s, plugins: {}, routes: {}}]\n";
     assert_eq!(
         read_plugins(swapped).unwrap().entries[0].entry,
@@ -72,7 +73,8 @@ fn empty_lists_and_maps_stand_for_each_other() {
 
 #[test]
 fn a_custom_id_identifies_a_consumer() {
-    let text = "- {name: a, consumer: {custom_id: k}}\nconsumers:\n- {custom_id: k, plugins: [{name: b}]}\n\
+    let text = "- {name: a, consumer: {custom_id: k}}\nconsumers:\n\
+        - {custom_id: k, plugins: [{name: b}]}\n\
         - {username: u, id: x, plugins: [{name: c, consumer: x}]}\n";
     let entries = read_plugins(text).unwrap().entries.into_iter();
     let consumers: Vec<_> = entries
@@ -83,6 +85,7 @@ fn a_custom_id_identifies_a_consumer() {
 
 #[test]
 fn copies_of_long_text_are_limited() {
+    // Each case copies this text 700 times: 70 MB, which is over the limit.
     let long = "w".repeat(100_000);
     for (start, repeated) in [
         (format!("_ignore:\n- &a {long}\n"), "- *a\n"),
@@ -118,6 +121,8 @@ upstreams: [{name: up, algorithm: round-robin, hash_on: ip, targets: [{target: a
 certificates: [{key: '{vault://env/key}', snis: [{name: a.test}]}]
 consumers:
 - {username: ana, basicauth_credentials: [{password: pw}], keyauth_credentials: [{ttl: 1}]}";
+    // Kong has split the URL, marked the regular expression, added a port, resolved the vault
+    // reference, hashed the password, and dropped the expired key.
     let running = "
 services: [{id: s, protocol: https, host: up, port: 443, path: /v1, tags: [1e5]}]
 routes: [{service: s, protocols: [grpc], strip_path: false}, {service: s, paths: [/a, ~/b$]}]
@@ -141,6 +146,8 @@ basicauth_credentials: [{consumer: c, password: c3a0759193588607186ad63edccccbc6
     };
 
     assert_eq!(describe_differences(file), "");
+
+    // Real differences are still found.
     assert!(
         describe_differences(&file.replace("pw", "other"))
             .ends_with("of consumer ana differs in password")

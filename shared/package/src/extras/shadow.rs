@@ -31,7 +31,7 @@ pub(crate) fn is_in_every_kong(path: &str, kongs: &[KnownKong]) -> bool {
     kongs.iter().all(|kong| kong.has_module(&module))
 }
 
-/// The Kong whose module the file would replace, for people; `None` if it replaces none.
+/// Names the Kong whose module the file would replace, e.g. `Kong 3.3`; `None` if there is none.
 pub fn find_shadowed_kong(path: &str, kongs: &[KnownKong]) -> Option<String> {
     if kongs.is_empty() {
         return is_in_every_kong(path, kongs).then(|| "Kong".to_owned());
@@ -43,6 +43,8 @@ pub fn find_shadowed_kong(path: &str, kongs: &[KnownKong]) -> Option<String> {
         .map(KnownKong::to_string)
 }
 
+/// Rejects modules that would replace one of Kong's.
+///
 /// # Errors
 /// `MODULE_SHADOWS` for the first path that would replace a module of one of `kongs`.
 pub fn ensure_no_shadows<'a>(

@@ -1,5 +1,5 @@
-//! What an executable of go-pdk prints for `-dump`: the name, version, priority, phases and schema
-//! of its plugin.
+//! Runs a Go plugin's executable with `-dump`, and parses the JSON that go-pdk then prints: the
+//! name, version, priority, phases and schema of the plugin.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -52,8 +52,8 @@ impl Dump {
         Ok(Self(json))
     }
 
-    /// Runs `executable -dump` with only these variables, and never as root: root runs it as
-    /// `user`, or else as `nobody`.
+    /// Runs `executable -dump` with only these environment variables, and never as root: root runs
+    /// it as `user` (uid, gid), or else as `nobody`.
     ///
     /// # Errors
     /// What went wrong, as a sentence without its subject.
@@ -138,6 +138,7 @@ fn spawn_when_not_busy(
             io::ErrorKind::ExecutableFileBusy if Instant::now() < deadline => {
                 thread::sleep(POLL_INTERVAL)
             }
+            // Linux reports a missing dynamic loader as if the executable were missing.
             io::ErrorKind::NotFound => {
                 let reason = "cannot run: it needs a C library that this machine lacks; \
                               build it with CGO_ENABLED=0";

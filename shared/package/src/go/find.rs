@@ -1,6 +1,6 @@
-//! Finds the executables of a plugin in a file, a directory or an archive, and packs them.
+//! Finds the executables of a plugin in Go in a file, a directory or an archive, and packs them.
 //!
-//! 1. Collect the executables that were built with go-pdk, and kctl's own two files.
+//! 1. Collect the executables that were built with go-pdk, and kctl-dump.json and kctl.toml.
 //! 2. Group the executables by plugin, and choose one plugin.
 //! 3. Get its [`Dump`], from a file or by running the executable. The dump names the plugin.
 
@@ -30,7 +30,7 @@ const GO_PDK_MARKER: &[u8] = b"kong-prefix";
 /// Words that the name of a file may have after that of its plugin, besides a version.
 const PLATFORM_WORDS: [&str; 6] = ["linux", "amd64", "x86", "64", "arm64", "aarch64"];
 
-/// What a source has, by paths within it.
+/// The files of a directory or archive that matter for a plugin in Go, by their paths within it.
 #[derive(Debug, Default)]
 struct GoFiles {
     /// Executables for any system, and kctl's own files.
@@ -53,9 +53,10 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     let declaration = go_files.take_file(DECLARATION_FILE);
     let (stem, executables) = go_files.choose_plugin(options.name.as_ref())?;
     if executables.is_empty() {
-        return go_files
-            .explain_missing_executable(path)
-            .map_or(Ok(None), Err);
+        return match go_files.explain_missing_executable(path) {
+            Some(error) => Err(error),
+            None => Ok(None),
+        };
     }
 
     let dump = match dump {
@@ -113,7 +114,7 @@ impl GoFiles {
         } else if path.is_file() {
             go_files.add_file(path, &name)?;
             if !go_files.files.is_empty() {
-                // The user named this program. It may be compressed, which hides the mark.
+                // The user named this program. It may be compressed, which hides `GO_PDK_MARKER`.
                 return Ok(go_files);
             }
             go_files.unpack(path);
@@ -219,6 +220,7 @@ impl GoFiles {
                     .push((architecture, path));
             }
         }
+
         let chosen = name.and_then(|name| plugins.remove_entry(name.as_str()));
         if chosen.is_none() && plugins.len() > 1 {
             let message = format!(
@@ -284,7 +286,8 @@ fn build_hint(name: &str) -> String {
     let name = PluginName::parse(name).map_or("NAME".to_owned(), |name| name.to_string());
     let command = Architecture::build_command(Architecture::native_name(), &name);
     format!(
-        "in the directory of its main package, run: {command} . && kctl plugin install ./{name} --all-nodes"
+        "in the directory of its main package, run: {command} . \
+         && kctl plugin install ./{name} --all-nodes"
     )
 }
 
@@ -362,9 +365,13 @@ fn run_dump(
         })?;
 
     Dump::query(&file, None, &BTreeMap::new()).map_err(|why| {
-        Fault::new(Code::NO_PLUGIN_FOUND, format!("{} with -dump {why}", quote_name(path))).hint(format!(
-            "build it with go-pdk's server.StartServer. kctl runs it in TMPDIR, without variables and not as root; \
-             if it needs more, {manual_hint}"
+        Fault::new(
+            Code::NO_PLUGIN_FOUND,
+            format!("{} with -dump {why}", quote_name(path)),
+        )
+        .hint(format!(
+            "build it with go-pdk's server.StartServer. kctl runs it in TMPDIR, \
+             without variables and not as root; if it needs more, {manual_hint}"
         ))
     })
 }

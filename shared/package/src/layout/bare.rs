@@ -21,7 +21,8 @@ struct Evidence {
     has_schema: bool,
 }
 
-/// `others` are the plugins that were found in the other layouts.
+/// Finds the bare plugins of a source tree. `others` are the plugins that were already found, in
+/// rockspecs and in `kong/plugins`.
 pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
     let mut folders = collect_evidence(tree, search);
     let min_evidence = if others.is_empty() {
@@ -35,6 +36,7 @@ pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> V
     };
     folders.retain(|_, evidence| *evidence >= min_evidence);
 
+    // A folder inside another one is a part of that plugin.
     let outermost: Vec<&str> = folders
         .keys()
         .copied()
@@ -60,6 +62,7 @@ pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> V
         .collect()
 }
 
+/// Finds each folder outside `kong/plugins` that has a handler or a schema.
 fn collect_evidence<'t>(tree: &'t Tree, search: &'t Search) -> BTreeMap<&'t str, Evidence> {
     let mut folders: BTreeMap<&str, Evidence> = BTreeMap::new();
     for file in search

@@ -1,9 +1,12 @@
-//! Finds every plugin in a tree: those that rockspecs list, each `kong/plugins/NAME`, and *bare*
-//! folders, which have a handler.lua outside any `kong/plugins`. A tree may mix these layouts.
-//! Where a rockspec lists a handler, it decides the plugin's name and which of several copies
-//! counts, as it does for LuaRocks.
+//! Finds every plugin in a source tree ([`find_all`]), and chooses the one to pack ([`pick`]).
 //!
-//! An *entry point* is a handler or schema; a folder needs one to count as a plugin.
+//! A folder is a plugin if it has an *entry point*: a handler or a schema. One tree may mix three
+//! kinds of plugins. They are searched in this order, and each search skips earlier finds:
+//!
+//! 1. Listed in a rockspec: `["kong.plugins.auth.handler"] = "src/handler.lua"`. As for LuaRocks,
+//!    the rockspec decides the plugin's name, and which of several copies counts.
+//! 2. In the directory that Kong expects: `kong/plugins/auth/handler.lua`.
+//! 3. *Bare*, that is, in any other folder: `auth/handler.lua`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +19,14 @@ use super::search::{
 };
 use super::{ENTRY_POINTS, bare, plugin_files};
 use crate::error::{quote_name, quote_names};
-use crate::path;
+use crate::path::{self, PluginPath};
 use crate::rockspec::{Rockspec, RockspecFile};
 use crate::tree::Tree;
 
 /// What decides which files are the plugin's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
-    /// All files in its `…/kong/plugins/NAME`. Lua also finds modules around that.
+    /// All files in its `…/kong/plugins/NAME`.
     KongPlugins,
     /// The files that its rockspec lists, and the Lua beside them.
     Listed,
@@ -31,6 +34,7 @@ pub(super) enum Layout {
     Bare,
 }
 
+/// A plugin that was found in the tree.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     /// The name that Kong will look for. For a bare folder: a name that distinguishes it from
@@ -39,10 +43,10 @@ pub(super) struct Candidate {
     pub layout: Layout,
     /// The folder of its handler.
     pub folder: String,
-    /// Where its sources start.
+    /// The root of its sources: the directory that its rockspec's paths are relative to, or else
+    /// the one that contains `kong/plugins`, or else the bare folder itself.
     pub source_root: String,
-    /// The rockspec that lists its handler or schema. Its paths are relative to its `dir`, wherever
-    /// the rockspec itself is.
+    /// The rockspec that lists its entry point, with `dir` set to `source_root`.
     pub rockspec: Option<Rockspec>,
 }
 
@@ -52,7 +56,15 @@ impl Candidate {
     }
 }
 
-/// All plugins. `wanted` may also be a directory's name that a rockspec replaces with another one.
+/// A plugin's file, as a rockspec lists it.
+struct ListedFile<'a> {
+    /// Where LuaRocks installs it below `kong/plugins/NAME`, e.g. `handler.lua`.
+    installed_path: String,
+    /// Its path in the rockspec, e.g. `src/handler.lua`.
+    source: &'a str,
+}
+
+/// Finds the plugins of all three kinds. `wanted` is the name that the user asked for.
 pub(super) fn find_all(
     tree: &Tree,
     search: &Search,
@@ -65,12 +77,13 @@ pub(super) fn find_all(
     candidates
 }
 
-/// The plugins of a given rockspec. One that lists no modules stands for its whole directory.
+/// Finds the plugins of the rockspec that the user named. If it lists no modules, all plugins of
+/// the tree count.
 ///
 /// # Errors
 /// Why the rockspec cannot be read; `ROCKSPEC_MODULE_MISSING` or `NO_PLUGIN_FOUND` if none of its
 /// plugins is in the tree.
-pub(super) fn of_rockspec(
+pub(super) fn find_for_rockspec(
     tree: &Tree,
     search: &Search,
     rockspec: &RockspecFile,
@@ -80,91 +93,112 @@ pub(super) fn of_rockspec(
     if rockspec.lists_no_modules() {
         return Ok(find_all(tree, search, &[rockspec], wanted));
     }
-    match find_listed(tree, search, &[rockspec]) {
-        candidates if candidates.is_empty() => Err(plugin_files::explain_empty_rockspec(rockspec)),
-        candidates => Ok(candidates),
+
+    let candidates = find_listed(tree, search, &[rockspec]);
+    if candidates.is_empty() {
+        return Err(plugin_files::explain_empty_rockspec(rockspec));
     }
+    Ok(candidates)
 }
 
-/// Plugins that rockspecs list and whose files are in the tree.
+/// Finds the plugins that rockspecs list and whose files are in the tree.
 fn find_listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
     // In a built rock the files are already where the rockspec placed them.
     if tree.is_built_rock() {
         return Vec::new();
     }
-    let mut rockspecs = rockspecs.to_vec();
-    rockspecs.sort_by_cached_key(|r| rockspec_sort_key(r));
 
-    // Each candidate with the index of the rockspec that lists it.
-    let mut candidates: Vec<(usize, Candidate)> = Vec::new();
-    for (number, rockspec) in rockspecs.iter().enumerate() {
-        for name in rockspec.plugins().collect::<BTreeSet<_>>() {
-            let Some(candidate) = locate(tree, search, rockspec, name) else {
-                continue;
-            };
-            // Rockspecs of old versions often stay beside the current one.
-            let is_superseded = candidates.iter().any(|(other_number, other)| {
-                let is_same_package = rockspecs[*other_number].package.to_lowercase()
-                    == rockspec.package.to_lowercase();
-                *other_number != number
-                    && other.source_root == candidate.source_root
-                    && (other.name == name || is_same_package)
-            });
-            if !is_superseded {
-                candidates.push((number, candidate));
-            }
-        }
+    // Rockspecs of old versions often stay beside the current one. The newest comes first, so that
+    // its plugins supersede theirs.
+    let mut rockspecs = rockspecs.to_vec();
+    rockspecs.sort_by_cached_key(|rockspec| rockspec_sort_key(rockspec));
+
+    let mut candidates: Vec<Candidate> = Vec::new();
+    for rockspec in rockspecs {
+        let names: BTreeSet<&str> = rockspec.plugins().collect();
+        let mut plugins: Vec<Candidate> = names
+            .into_iter()
+            .filter_map(|name| locate_plugin(tree, search, rockspec, name))
+            .collect();
+        plugins.retain(|plugin| !candidates.iter().any(|earlier| supersedes(earlier, plugin)));
+        candidates.extend(plugins);
     }
     candidates
-        .into_iter()
-        .map(|(_, candidate)| candidate)
-        .collect()
+}
+
+/// Whether plugins from two rockspecs are versions of the same sources, so that only `earlier`
+/// counts.
+fn supersedes(earlier: &Candidate, later: &Candidate) -> bool {
+    let is_same_package = package_name(earlier) == package_name(later);
+    earlier.source_root == later.source_root && (earlier.name == later.name || is_same_package)
+}
+
+fn package_name(candidate: &Candidate) -> Option<String> {
+    Some(candidate.rockspec.as_ref()?.package.to_lowercase())
 }
 
 /// Finds the files that a rockspec lists for the plugin `name`; `None` if no entry point is there.
-fn locate(tree: &Tree, search: &Search, rockspec: &Rockspec, name: &str) -> Option<Candidate> {
-    let files: Vec<ListedFile> = rockspec.files(name).collect();
-    let base = find_base(tree, search, rockspec, &files)?;
-    let (entry_point, file) = find_entry_point(tree, rockspec, &base, &files)?;
-
-    let folder = match file.strip_suffix(entry_point) {
-        Some(folder) if folder.is_empty() || folder.ends_with('/') => folder.trim_end_matches('/'),
-        _ => parent(&file),
-    };
+fn locate_plugin(
+    tree: &Tree,
+    search: &Search,
+    rockspec: &Rockspec,
+    name: &str,
+) -> Option<Candidate> {
+    let files: Vec<ListedFile> = rockspec
+        .files(name)
+        .map(|(installed_path, source)| ListedFile {
+            installed_path,
+            source,
+        })
+        .collect();
+    let source_root = find_source_root(tree, search, rockspec, &files)?;
+    let (entry_point, entry_path) = find_entry_point(tree, rockspec, &source_root, &files)?;
+    let folder = plugin_folder(&entry_path, entry_point);
 
     // The folder is taken as a whole if it looks as Kong expects, except perhaps for its name.
     let is_in_kong_plugins =
-        path::split_plugin_path(&file).is_some_and(|place| place.rest == entry_point);
-    let renames_a_file = files.iter().any(|(installed_path, source)| {
-        let Some(path) = find_listed_file(tree, rockspec, &base, source) else {
-            return false;
-        };
-        path.strip_prefix(folder)
-            .is_some_and(|rest| rest.strip_prefix('/') != Some(installed_path))
+        path::split_plugin_path(&entry_path).is_some_and(|place| place.rest == entry_point);
+    let renames_a_file = files.iter().any(|file| {
+        find_listed_file(tree, rockspec, &source_root, file.source)
+            .is_some_and(|tree_path| is_renamed(&tree_path, folder, &file.installed_path))
     });
+    let layout = if is_in_kong_plugins && !renames_a_file {
+        Layout::KongPlugins
+    } else {
+        Layout::Listed
+    };
 
     Some(Candidate {
         name: name.to_owned(),
-        layout: if is_in_kong_plugins && !renames_a_file {
-            Layout::KongPlugins
-        } else {
-            Layout::Listed
-        },
+        layout,
         folder: folder.to_owned(),
-        source_root: base.clone(),
+        source_root: source_root.clone(),
         rockspec: Some(Rockspec {
-            dir: base.clone(),
+            dir: source_root,
             ..rockspec.clone()
         }),
     })
 }
 
-/// (path below `kong/plugins/NAME`, source file as the rockspec names it)
-type ListedFile<'a> = (String, &'a str);
+/// The folder of the plugin whose `entry_point` comes from the file at `tree_path`. It is `src` for
+/// `src/handler.lua`, `src/handler/init.lua` and `src/my_handler.lua`.
+fn plugin_folder<'a>(tree_path: &'a str, entry_point: &str) -> &'a str {
+    match tree_path.strip_suffix(entry_point) {
+        Some(folder) if folder.is_empty() || folder.ends_with('/') => folder.trim_end_matches('/'),
+        _ => parent(tree_path),
+    }
+}
 
-/// The directory that the rockspec's paths are relative to: one that has all listed files, or else
-/// a nearby one that has an entry point.
-fn find_base(
+/// Whether a file lies in the plugin's `folder`, but is installed under another name.
+fn is_renamed(tree_path: &str, folder: &str, installed_path: &str) -> bool {
+    tree_path
+        .strip_prefix(folder)
+        .is_some_and(|rest| rest.strip_prefix('/') != Some(installed_path))
+}
+
+/// Finds the directory that the rockspec's paths are relative to. The rockspec does not say it:
+/// `luarocks make` uses the directory that it runs in.
+fn find_source_root(
     tree: &Tree,
     search: &Search,
     rockspec: &Rockspec,
@@ -174,59 +208,57 @@ fn find_base(
     let ancestors = std::iter::successors(Some(parent(&rockspec.dir)), |dir| {
         (!dir.is_empty()).then(|| parent(dir))
     });
-    for base in nearby_dirs.iter().map(String::as_str).chain(ancestors) {
-        if files
+    for dir in nearby_dirs.iter().map(String::as_str).chain(ancestors) {
+        let has_all_files = files
             .iter()
-            .all(|(_, source)| find_listed_file(tree, rockspec, base, source).is_some())
-        {
-            return Some(base.to_owned());
+            .all(|file| find_listed_file(tree, rockspec, dir, file.source).is_some());
+        if has_all_files {
+            return Some(dir.to_owned());
         }
     }
+
+    // An entry point is enough to find the plugin. Missing files are reported if it is picked.
     nearby_dirs
         .into_iter()
-        .find(|base| find_entry_point(tree, rockspec, base, files).is_some())
+        .find(|dir| find_entry_point(tree, rockspec, dir, files).is_some())
 }
 
-/// The first listed entry point that exists below `base`, and its path in the tree.
+/// The first listed entry point that exists below `root`, and its path in the tree.
 fn find_entry_point(
     tree: &Tree,
     rockspec: &Rockspec,
-    base: &str,
+    root: &str,
     files: &[ListedFile],
 ) -> Option<(&'static str, String)> {
     ENTRY_POINTS.into_iter().find_map(|entry_point| {
-        let (_, source) = files.iter().find(|(path, _)| path == entry_point)?;
-        Some((entry_point, find_listed_file(tree, rockspec, base, source)?))
+        let file = files
+            .iter()
+            .find(|file| file.installed_path == entry_point)?;
+        let tree_path = find_listed_file(tree, rockspec, root, file.source)?;
+        Some((entry_point, tree_path))
     })
 }
 
-/// Finds the plugins in directories named `kong/plugins/NAME`. Skips a directory if a rockspec
-/// already lists that plugin, or lists the directory under another name.
+/// Finds the plugins in directories named `kong/plugins/NAME`, except the `listed` ones.
 fn find_in_kong_plugins(
     tree: &Tree,
     search: &Search,
     listed: &[Candidate],
     wanted: Option<&PluginName>,
 ) -> Vec<Candidate> {
-    let mut candidates: BTreeMap<&str, Candidate> = BTreeMap::new();
+    // A folder usually has two entry points, but is one candidate.
+    let mut by_folder: BTreeMap<&str, Candidate> = BTreeMap::new();
     for file in search.files(tree) {
-        let Some(place) =
-            path::split_plugin_path(file).filter(|place| ENTRY_POINTS.contains(&place.rest))
-        else {
+        let Some(place) = path::split_plugin_path(file) else {
             continue;
         };
-        let folder = &file[..file.len() - place.rest.len() - 1];
-        let is_covered = if listed.iter().any(|other| other.name == place.name) {
-            listed.iter().any(|other| {
-                other.name == place.name && is_at_or_above(&other.source_root, place.base_dir)
-            })
-        } else {
-            // The user can still ask for a renamed plugin by the name of its directory.
-            let is_wanted = wanted.is_some_and(|wanted| wanted.as_str() == place.name);
-            !is_wanted && listed.iter().any(|other| other.folder == folder)
-        };
-        if !is_covered {
-            candidates.entry(folder).or_insert_with(|| Candidate {
+        if !ENTRY_POINTS.contains(&place.rest) {
+            continue;
+        }
+
+        let folder = plugin_folder(file, place.rest);
+        if !is_already_listed(place, folder, listed, wanted) {
+            by_folder.entry(folder).or_insert_with(|| Candidate {
                 name: place.name.to_owned(),
                 layout: Layout::KongPlugins,
                 folder: folder.to_owned(),
@@ -235,10 +267,31 @@ fn find_in_kong_plugins(
             });
         }
     }
-    candidates.into_values().collect()
+    by_folder.into_values().collect()
 }
 
-/// Chooses the wanted plugin, or the only one.
+/// Whether one of the `listed` plugins stands for `folder`, the `kong/plugins/NAME` of `place`.
+fn is_already_listed(
+    place: PluginPath<'_>,
+    folder: &str,
+    listed: &[Candidate],
+    wanted: Option<&PluginName>,
+) -> bool {
+    if listed.iter().any(|other| other.name == place.name) {
+        // A rockspec decides which copy counts, but only within its own sources.
+        return listed.iter().any(|other| {
+            other.name == place.name && is_at_or_above(&other.source_root, place.base_dir)
+        });
+    }
+
+    // A rockspec may install the folder under another name. The user can still ask for it by the
+    // folder's name.
+    let is_listed_under_other_name = listed.iter().any(|other| other.folder == folder);
+    let is_wanted = wanted.is_some_and(|wanted| wanted.as_str() == place.name);
+    is_listed_under_other_name && !is_wanted
+}
+
+/// Chooses the wanted plugin, or the only one; `None` if there are no candidates.
 ///
 /// # Errors
 /// `NAME_MISMATCH`; `PLUGIN_TWICE` for copies that differ and are equally deep in the tree.
@@ -254,9 +307,9 @@ pub(super) fn pick<'c>(
         return Ok(Some(only));
     }
 
-    let mut matches: Vec<&Candidate> = all
+    let matches: Vec<&Candidate> = all
         .iter()
-        .filter(|c| wanted.is_none_or(|wanted| c.is_called(wanted.as_str())))
+        .filter(|candidate| wanted.is_none_or(|wanted| candidate.is_called(wanted.as_str())))
         .collect();
     if let Some(wanted) = wanted
         && matches.is_empty()
@@ -272,17 +325,25 @@ pub(super) fn pick<'c>(
         );
     }
 
-    // Copies in examples and test setups are deeper in the tree. Different copies at the same depth
-    // are ambiguous.
-    let min_depth = matches
+    pick_among_copies(tree, matches)
+}
+
+/// Chooses the copy of a plugin that is nearest to the root, because those in examples and test
+/// setups are deeper in the tree. Copies at the same depth must have the same files.
+fn pick_among_copies<'c>(
+    tree: &Tree,
+    mut copies: Vec<&'c Candidate>,
+) -> Result<Option<&'c Candidate>, Fault> {
+    let min_depth = copies
         .iter()
         .map(|candidate| depth(&candidate.source_root))
         .min()
         .unwrap_or(0);
-    matches.retain(|candidate| depth(&candidate.source_root) == min_depth);
-    let [first, others @ ..] = matches.as_slice() else {
+    copies.retain(|candidate| depth(&candidate.source_root) == min_depth);
+    let [first, others @ ..] = copies.as_slice() else {
         return Ok(None);
     };
+
     match others
         .iter()
         .find(|other| !have_same_files(tree, &first.folder, &other.folder))

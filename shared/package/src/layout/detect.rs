@@ -8,7 +8,8 @@ use crate::path;
 use crate::rockspec::Rockspec;
 use crate::tree::{Node, Tree};
 
-/// Adds the modules of plugins. Other modules are included when the code of a plugin requires them.
+/// Fills in `rockspec.modules` with the modules below `kong/plugins`, and points `rockspec.dir` at
+/// their sources. Other modules are packed only if the code of a plugin requires them.
 pub(super) fn detect_modules(tree: &Tree, search: &Search, rockspec: &mut Rockspec) {
     if !rockspec.autodetects_modules {
         return;
@@ -36,10 +37,9 @@ fn find_plugin_modules(tree: &Tree, search: &Search, base: &str) -> Option<Vec<(
         if matches!(entry.node, Node::Directory) || !search.is_searchable(entry.path) {
             continue;
         }
-        if let Some(place) = entry
-            .relative
-            .strip_prefix(&lua_root)
-            .and_then(path::split_at_lua_root)
+
+        let module_path = entry.relative.strip_prefix(&lua_root);
+        if let Some(place) = module_path.and_then(path::split_at_lua_root)
             && place.rest.ends_with(".lua")
         {
             has_entry_point |= ENTRY_POINTS.contains(&place.rest);

@@ -1,6 +1,10 @@
 //! Finds extra modules, which are installed with a plugin although they are outside its directory:
 //! those in its rock or rockspec, and those that its code requires from the same Lua root. Modules
 //! that a release cannot hold are left out and reported.
+//!
+//! A *Lua root* is a directory on Lua's search path, here the one that contains `kong/plugins`.
+//! Each module has two paths: the one below that root (`resty/jwt.lua`), and its `tree_path` in the
+//! sources (`lib/resty/jwt.lua`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +23,9 @@ use crate::{check, extras};
 pub(super) struct Source<'a> {
     pub tree: &'a Tree,
     pub plugin: &'a PluginName,
+    /// The installed path and the tree path of each of the plugin's files.
     pub list: &'a Listing,
+    /// The contents of these files, in the same order.
     pub files: &'a Files,
     /// The path before `kong/plugins/NAME` in the tree, with its slash; `None` in other layouts.
     pub root: Option<&'a str>,
@@ -34,7 +40,8 @@ pub(crate) struct ExtraModule {
     pub bytes: Vec<u8>,
 }
 
-/// Returns the modules that a release can hold, and the paths in the tree of all modules.
+/// Returns the modules that a release can hold. Also returns the tree paths of all modules that
+/// were found, so that the caller can report those that are left out.
 pub(super) fn find(
     source: &Source<'_>,
     search: &Search,
@@ -69,7 +76,7 @@ struct TreeFile<'t> {
     bytes: &'t [u8],
 }
 
-/// By path below a Lua root.
+/// The modules found so far, by their path below a Lua root.
 type Candidates<'t> = BTreeMap<String, TreeFile<'t>>;
 
 impl<'t> Source<'t> {
@@ -113,6 +120,7 @@ impl<'t> Source<'t> {
             }
         }
 
+        // A `kong/plugins/NAME` without a handler or schema holds shared modules, which stay.
         let mut plugin_names: BTreeSet<String> = modules
             .keys()
             .filter_map(|module| plugin_of_entry_point(module))
@@ -162,6 +170,7 @@ impl<'t> Source<'t> {
         None
     }
 
+    /// Finds a required file beside `kong/plugins`, unless it is hidden, a test or a plugin's.
     fn find_in_lua_root(&self, file: &str) -> Option<TreeFile<'t>> {
         let root = self.root?;
         // A plugin's modules are installed with that plugin.

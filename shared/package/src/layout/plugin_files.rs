@@ -1,7 +1,13 @@
-//! Lists the files of the chosen plugin, and finds its rockspec and that rockspec's version.
+//! Lists the files of the plugin that was chosen from a source tree, and finds its rockspec.
 //!
-//! The plugin's [`Layout`] decides where the list starts: with its directory, or with the modules
-//! that its rockspec names. Each is completed from the other.
+//! [`list_sources`] depends on the plugin's [`Layout`]:
+//!
+//! - In `kong/plugins/NAME`: that whole folder, plus files that its rockspec takes from elsewhere.
+//! - Listed by a rockspec: the listed files, plus the Lua beside them.
+//! - Bare (neither of these): the code in its folder.
+//!
+//! A [`Listing`] pairs two paths of each file: `installed_path` is its place below
+//! `kong/plugins/NAME`, e.g. `handler.lua`; `tree_path` is where it is now, e.g. `src/handler.lua`.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -20,7 +26,7 @@ use crate::tree::{Node, Tree};
 pub(super) struct PluginSources {
     pub list: Listing,
     pub rockspec: Option<Rockspec>,
-    /// The directory around `kong/plugins`, or that of the files where they lie elsewhere.
+    /// The directory that contains `kong/plugins`. In other layouts, the plugin's own folder.
     pub base_dir: String,
 }
 
@@ -36,11 +42,11 @@ pub(super) fn list_sources(
 ) -> Result<PluginSources, Fault> {
     let Candidate { name, folder, .. } = chosen;
     match (chosen.layout, &chosen.rockspec) {
-        (Layout::KongPlugins, listing_spec) => {
+        (Layout::KongPlugins, known_rockspec) => {
             let base_dir = path::split_plugin_path(folder)
                 .map_or("", |place| place.base_dir)
                 .to_owned();
-            let rockspec = match listing_spec {
+            let rockspec = match known_rockspec {
                 Some(spec) => Some(spec),
                 None => find_rockspec(rockspecs, name, &base_dir)?,
             };
@@ -85,20 +91,18 @@ fn list_all_files(tree: &Tree, root: &str) -> Listing {
 /// Only Lua, libraries and kctl.toml, without tests. Links stay, so that they are rejected later.
 fn list_code_files(tree: &Tree, root: &str) -> Listing {
     let mut list = list_all_files(tree, root);
-    list.retain(|(relative, tree_path)| {
-        let is_code = relative.ends_with(".lua")
-            || path::is_native_library(relative)
-            || relative == DECLARATION_FILE;
+    list.retain(|(installed_path, tree_path)| {
+        let is_code = installed_path.ends_with(".lua")
+            || path::is_native_library(installed_path)
+            || installed_path == DECLARATION_FILE;
         let is_link = matches!(tree.nodes.get(tree_path), Some(Node::Link));
-        (is_code || is_link) && !path::is_in_ignored_dir(relative)
+        (is_code || is_link) && !path::is_in_ignored_dir(installed_path)
     });
     list
 }
 
-/// Finds the rockspec of a plugin whose handler no rockspec lists: the nearest one with modules of
-/// the plugin, or else one above the files that lists no modules at all. `base_dir` is the
-/// directory around the plugin's tree. A rockspec with modules of others only belongs to a library
-/// or another plugin.
+/// Finds the rockspec of a plugin whose handler no rockspec lists. Skips rockspecs that list only
+/// other modules: they belong to a library or another plugin.
 ///
 /// # Errors
 /// The error of an unreadable rockspec that may be the plugin's.
@@ -108,6 +112,9 @@ fn find_rockspec<'r>(
     base_dir: &str,
 ) -> Result<Option<&'r Rockspec>, Fault> {
     let specs = rockspecs.iter().filter_map(RockspecFile::spec);
+
+    // First choice: it lists some module of the plugin. It lies above the plugin, either directly
+    // or in a folder such as `rockspecs/`.
     let with_modules = specs
         .clone()
         .filter(|spec| spec.lists_plugin(plugin))
@@ -115,6 +122,8 @@ fn find_rockspec<'r>(
             is_at_or_above(&spec.dir, base_dir) || is_at_or_above(parent(&spec.dir), base_dir)
         })
         .min_by_key(|spec| search::rockspec_sort_key(spec));
+
+    // Second choice: it lies above the plugin and lists no modules at all.
     let without_modules = specs
         .filter(|spec| is_at_or_above(&spec.dir, base_dir) && spec.lists_no_modules())
         .min_by_key(|spec| search::rockspec_sort_key(spec));
@@ -122,6 +131,7 @@ fn find_rockspec<'r>(
         return Ok(Some(spec));
     }
 
+    // An unreadable rockspec above the plugin might have been one of these.
     let first_error = rockspecs
         .iter()
         .filter(|file| is_at_or_above(&file.dir, base_dir))
@@ -133,9 +143,7 @@ fn find_rockspec<'r>(
     }
 }
 
-/// The version in the rockspecs, and whether it is from one that lists the plugin. Old rockspecs
-/// often stay beside the current one. If they list nothing, the version is clear only when there is
-/// a single one.
+/// Finds the plugin's version in its own `rockspec`, or else in the only one that may be its own.
 pub(super) fn find_version(
     rockspecs: &[RockspecFile],
     rockspec: Option<&Rockspec>,
@@ -151,6 +159,8 @@ pub(super) fn find_version(
         });
     }
 
+    // A rockspec that is unreadable or lists nothing may still be the plugin's. Old rockspecs often
+    // stay beside the current one, so the version is certain only if there is a single one.
     let possible_specs: Vec<_> = rockspecs
         .iter()
         .filter(|file| {
@@ -167,8 +177,8 @@ pub(super) fn find_version(
     })
 }
 
-/// Why there may be no plugin: a rockspec that might list it cannot be read, or needs commands to
-/// make the files.
+/// Explains a tree in which no plugin was found, if one of its rockspecs cannot be read or needs
+/// commands to make the files.
 pub(super) fn find_rockspec_error(rockspecs: &[RockspecFile]) -> Option<Fault> {
     rockspecs.iter().find_map(|file| match &file.parsed {
         Ok(spec) => spec.refusal.clone(),
@@ -177,22 +187,21 @@ pub(super) fn find_rockspec_error(rockspecs: &[RockspecFile]) -> Option<Fault> {
     })
 }
 
-/// Why a given rockspec contains no plugin.
+/// The error for a rockspec that the user named, if none of its plugins is in the tree.
 pub(super) fn explain_empty_rockspec(spec: &Rockspec) -> Fault {
     if let Some(refusal) = &spec.refusal {
         return refusal.clone();
     }
-    match spec
-        .plugins()
-        .next()
-        .and_then(|name| spec.files(name).next())
-        .map(|(_, file)| file)
-    {
-        Some(file) => missing_module_error(spec, file),
+
+    let first_plugin = spec.plugins().next();
+    let first_file = first_plugin.and_then(|name| spec.files(name).next());
+    match first_file {
+        Some((_, file)) => missing_module_error(spec, file),
         None => {
             let message = format!("{}.rockspec lists no plugin's handler", spec.stem);
             Fault::new(Code::NO_PLUGIN_FOUND, message).hint(
-                "give a plugin's rockspec or its directory; a library goes after the plugin that needs it",
+                "give a plugin's rockspec or its directory; \
+                 a library goes after the plugin that needs it",
             )
         }
     }
@@ -210,20 +219,18 @@ fn add_listed_files(
     list: &mut Listing,
 ) -> Result<(), Fault> {
     let bases = search.base_dirs(tree, spec);
-    for (relative, file) in spec.files(plugin) {
-        if list
-            .iter()
-            .any(|(path, _)| *path == relative || *path == as_init_file(&relative))
-        {
+    for (installed_path, file) in spec.files(plugin) {
+        // Lua finds the module under either name.
+        let init_file = as_init_file(&installed_path);
+        if has_file(list, &installed_path) || has_file(list, &init_file) {
             continue;
         }
-        let from = bases
+
+        let tree_path = bases
             .iter()
-            .find_map(|base| search::find_listed_file(tree, spec, base, file));
-        list.push((
-            relative,
-            from.ok_or_else(|| missing_module_error(spec, file))?,
-        ));
+            .find_map(|base| search::find_listed_file(tree, spec, base, file))
+            .ok_or_else(|| missing_module_error(spec, file))?;
+        list.push((installed_path, tree_path));
     }
     Ok(())
 }
@@ -241,64 +248,84 @@ fn list_from_rockspec(
 ) -> Result<Listing, Fault> {
     let mut list = Listing::new();
     let base = spec.dir.as_str();
-    for (relative, file) in spec.files(plugin) {
+    for (installed_path, file) in spec.files(plugin) {
         let tree_path = search::find_listed_file(tree, spec, base, file)
             .ok_or_else(|| missing_module_error(spec, file))?;
-        list.push((relative, tree_path));
+        list.push((installed_path, tree_path));
     }
 
-    let entry_point = list
-        .iter()
-        .find(|(relative, _)| ENTRY_POINTS.contains(&relative.as_str()));
-    let Some(root) =
-        entry_point.and_then(|(relative, tree_path)| tree_path.strip_suffix(relative.as_str()))
-    else {
-        return Ok(list);
-    };
-    let root = &root.trim_end_matches('/').to_owned();
-    // Files that the rockspec installs under another name are not added again.
-    let listed_sources: Vec<String> = spec
-        .modules
-        .iter()
-        .filter_map(|(_, file)| spec.resolve_path(base, file))
-        .collect();
-
-    for (relative, tree_path) in list_code_files(tree, root) {
-        let is_lua = relative.ends_with(".lua") || relative == DECLARATION_FILE;
-        let is_listed =
-            listed_sources.contains(&tree_path) || list.iter().any(|(path, _)| *path == relative);
-        if is_lua
-            && !is_listed
-            && search.is_searchable(&tree_path)
-            && !is_in_nested_plugin(tree, root, &relative)
-        {
-            list.push((relative, tree_path));
-        }
+    if let Some(folder) = find_plugin_folder(&list) {
+        add_unlisted_lua(tree, search, spec, &folder, &mut list);
     }
     Ok(list)
 }
 
-/// Whether a file below `root` belongs to another plugin: it lies in a `kong/plugins` below `root`,
-/// or in a subdirectory with its own handler or schema.
-fn is_in_nested_plugin(tree: &Tree, root: &str, relative: &str) -> bool {
-    if path::split_plugin_path(&join(root, relative)).is_some()
-        && path::split_plugin_path(root).is_none()
-    {
+/// The folder of the first listed handler or schema; `None` if that has another name in the tree.
+fn find_plugin_folder(list: &Listing) -> Option<String> {
+    let (entry_point, tree_path) = list
+        .iter()
+        .find(|(installed_path, _)| ENTRY_POINTS.contains(&installed_path.as_str()))?;
+    let folder = tree_path.strip_suffix(entry_point.as_str())?;
+    Some(folder.trim_end_matches('/').to_owned())
+}
+
+/// Adds the Lua files and kctl.toml of the plugin's `folder` that the rockspec does not list.
+fn add_unlisted_lua(
+    tree: &Tree,
+    search: &Search,
+    spec: &Rockspec,
+    folder: &str,
+    list: &mut Listing,
+) {
+    // Files that the rockspec installs under another name are not added again.
+    let listed_sources: Vec<String> = spec
+        .modules
+        .iter()
+        .filter_map(|(_, file)| spec.resolve_path(&spec.dir, file))
+        .collect();
+
+    for (installed_path, tree_path) in list_code_files(tree, folder) {
+        let is_lua_or_declaration =
+            installed_path.ends_with(".lua") || installed_path == DECLARATION_FILE;
+        let is_listed = listed_sources.contains(&tree_path) || has_file(list, &installed_path);
+        if !is_lua_or_declaration || is_listed {
+            continue;
+        }
+        if search.is_searchable(&tree_path) && !is_in_nested_plugin(tree, folder, &installed_path) {
+            list.push((installed_path, tree_path));
+        }
+    }
+}
+
+fn has_file(list: &Listing, installed_path: &str) -> bool {
+    list.iter().any(|(path, _)| path == installed_path)
+}
+
+/// Whether a file in a plugin's `folder` belongs to another plugin that is nested in that folder.
+fn is_in_nested_plugin(tree: &Tree, folder: &str, file: &str) -> bool {
+    let is_file_in_kong_plugins = path::split_plugin_path(&join(folder, file)).is_some();
+    let is_folder_in_kong_plugins = path::split_plugin_path(folder).is_some();
+    if is_file_in_kong_plugins && !is_folder_in_kong_plugins {
         return true;
     }
-    relative.match_indices('/').any(|(end, _)| {
-        let dir = join(root, &relative[..end]);
+
+    // Any subdirectory on the way to the file is a plugin if it has a handler or schema. But a
+    // schema.lua below `handler/` is only a module of this plugin's handler.
+    file.match_indices('/').any(|(end, _)| {
+        let dir = join(folder, &file[..end]);
         let has_handler = tree.nodes.contains_key(&format!("{dir}/handler.lua"));
         let has_schema = tree.nodes.contains_key(&format!("{dir}/schema.lua"));
-        has_handler || (has_schema && !relative.starts_with("handler/"))
+        has_handler || (has_schema && !file.starts_with("handler/"))
     })
 }
 
 /// `a/b.lua` as `a/b/init.lua`.
-fn as_init_file(relative: &str) -> String {
+fn as_init_file(installed_path: &str) -> String {
     format!(
         "{}/init.lua",
-        relative.strip_suffix(".lua").unwrap_or(relative)
+        installed_path
+            .strip_suffix(".lua")
+            .unwrap_or(installed_path)
     )
 }
 

@@ -1,4 +1,5 @@
-//! Searches a tree for rockspecs and files, without changing it.
+//! Read-only queries on the [`Tree`] of a plugin's sources: where its rockspecs are, which files
+//! may be a plugin's, and how paths relate. A path is relative to the tree's root, which is `""`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -53,6 +54,7 @@ impl Search {
 
     /// All rockspecs that may be a plugin's, those nearest to the root first.
     pub fn rockspecs(&self, tree: &Tree, lua: &dyn Evaluator) -> Vec<RockspecFile> {
+        // The key starts with the depth, so that the map is ordered from the root down.
         let mut folders: BTreeMap<(usize, &str), Vec<PathAndBytes<'_>>> = BTreeMap::new();
         for (path, node) in &tree.nodes {
             if let Node::File(Body::Kept(bytes)) = node
@@ -65,6 +67,8 @@ impl Search {
                     .push((path, bytes));
             }
         }
+
+        // Keep only the newest rockspecs of each folder.
         for folder in folders.values_mut() {
             folder.sort_by_cached_key(|(path, _)| version_key(path));
             folder.drain(..folder.len().saturating_sub(MAX_ROCKSPECS));
@@ -129,7 +133,7 @@ pub(super) fn is_at_or_above(dir: &str, path: &str) -> bool {
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// How many directories a path has.
+/// How many components a path has.
 pub(super) fn depth(path: &str) -> usize {
     path::parts(path).count()
 }
@@ -142,7 +146,7 @@ pub(super) fn rockspec_sort_key(rockspec: &Rockspec) -> (usize, Reverse<Vec<(u64
     )
 }
 
-/// A file that a rockspec lists, if it is there.
+/// The path in the tree of a `file` that a rockspec lists relative to `base`, if it exists.
 pub(super) fn find_listed_file(
     tree: &Tree,
     rockspec: &Rockspec,

@@ -1,4 +1,5 @@
-//! Follows the blocks of a chunk, to tell under which circumstances a statement runs.
+//! Tracks the nested blocks of Lua source while it is scanned. They tell whether a `require` always
+//! runs, or only in a function, an `if` or a `pcall`.
 
 use super::tokens::Token;
 

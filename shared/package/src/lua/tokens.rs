@@ -1,4 +1,5 @@
-//! Splits a chunk into tokens. It recognizes strings and comments, so that neither counts as code.
+//! Splits Lua source into tokens. It recognizes strings and comments, so that neither counts as
+//! code. It never fails: invalid Lua gives tokens too.
 
 use std::ops::Range;
 
@@ -89,18 +90,21 @@ fn comment_len(source: &[u8]) -> usize {
     }
 }
 
-/// `[[…]]`, `[=[…]=]` and so on; an unclosed one reaches to the end of the source.
+/// Reads `[[…]]`, `[=[…]=]` and so on, and returns its text and its length in the source. An
+/// unclosed string reaches to the end of the source.
 fn read_long_string(source: &[u8]) -> Option<(String, usize)> {
     let level = count_while(source.get(1..)?, |b| b == b'=');
     if source.first() != Some(&b'[') || source.get(1 + level) != Some(&b'[') {
         return None;
     }
+
     let start = level + 2;
     let close = format!("]{}]", "=".repeat(level)).into_bytes();
     let close_offset = source[start..]
         .windows(close.len())
         .position(|w| w == close);
     let end = close_offset.map_or(source.len(), |n| start + n);
+
     let text = String::from_utf8_lossy(&source[start..end]);
     // A line break right after the bracket does not belong to the string.
     let text = text
@@ -114,7 +118,8 @@ fn read_long_string(source: &[u8]) -> Option<(String, usize)> {
     ))
 }
 
-/// A quoted string; one that does not end on its line is no string.
+/// Reads a quoted string, and returns its token and its length in the source. A string that does
+/// not end on its line becomes [`Token::Other`].
 fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
     let quote = source[0];
     let mut text = Vec::new();

@@ -85,56 +85,90 @@ const V1_0: Format = (1, 0);
 const V3_0: Format = (3, 0);
 const NEWEST: Format = (3, 1);
 
+/// Checks the globals that `{stem}.rockspec` has set.
+///
 /// # Errors
 /// `ROCKSPEC_INVALID`, in LuaRocks's terms.
 pub(super) fn check_fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault> {
     let file = format!("{stem}.rockspec");
-    let invalid = |why: String| {
+    check_globals(globals).map_err(|why| {
         packing_error(
             Code::ROCKSPEC_INVALID,
             format!("{}: {why}", quote_name(&file)),
         )
-    };
+    })
+}
 
-    let format = match globals.get("rockspec_format") {
-        None => V1_0,
-        Some(value) => value.text().and_then(parse_format).ok_or_else(|| {
-            invalid(
-                "rockspec_format is not the version of a rockspec format, such as \"3.0\"".into(),
-            )
-        })?,
+fn check_globals(globals: &RockspecGlobals) -> Result<(), String> {
+    let format = read_format(globals)?;
+    check_known_fields(globals, format)?;
+    check_required_fields(globals, format)?;
+
+    let version = globals
+        .get("version")
+        .and_then(Value::text)
+        .unwrap_or_default();
+    if !is_rock_version(version) {
+        return Err(format!(
+            "{} is not VERSION-REVISION, such as 1.0.0-1",
+            quote_name(version)
+        ));
+    }
+    Ok(())
+}
+
+fn read_format(globals: &RockspecGlobals) -> Result<Format, String> {
+    let Some(value) = globals.get("rockspec_format") else {
+        return Ok(V1_0);
     };
+    let format = value
+        .text()
+        .and_then(parse_format)
+        .ok_or("rockspec_format is not the version of a rockspec format, such as \"3.0\"")?;
     if format > NEWEST {
-        return Err(invalid(format!(
+        return Err(format!(
             "rockspec format {}.{} is not known",
             format.0, format.1
-        )));
+        ));
+    }
+    Ok(format)
+}
+
+/// The shape of a top-level field; `None` if this format has no such field.
+fn find_shape(name: &str, format: Format) -> Option<Shape> {
+    TOP_LEVEL_FIELDS
+        .iter()
+        .find(|(field, _, since)| *field == name && *since <= format)
+        .map(|(_, shape, _)| *shape)
+}
+
+/// Checks that the rockspec reads and sets only fields of its format, with the right types.
+fn check_known_fields(globals: &RockspecGlobals, format: Format) -> Result<(), String> {
+    for name in &globals.undefined {
+        if find_shape(name, format).is_none() {
+            return Err(format!(
+                "it reads {}, which is not defined in a rockspec",
+                quote_name(name)
+            ));
+        }
     }
 
-    let find_field = |name: &str| {
-        TOP_LEVEL_FIELDS
-            .iter()
-            .find(|(n, _, since)| *n == name && *since <= format)
-    };
-    if let Some(name) = globals.undefined.iter().find(|n| find_field(n).is_none()) {
-        return Err(invalid(format!(
-            "it reads {}, which is not defined in a rockspec",
-            quote_name(name)
-        )));
-    }
     for (name, value) in &globals.globals {
-        let Some((_, shape, _)) = find_field(name) else {
-            return Err(invalid(format!(
+        let Some(shape) = find_shape(name, format) else {
+            return Err(format!(
                 "unknown field {} in rockspec format {}.{}",
                 quote_name(name),
                 format.0,
                 format.1
-            )));
+            ));
         };
-        check_shape(name, value, *shape).map_err(&invalid)?;
+        check_shape(name, value, shape)?;
     }
+    Ok(())
+}
 
-    let missing = |field: &str| invalid(format!("the field {field} is missing"));
+fn check_required_fields(globals: &RockspecGlobals, format: Format) -> Result<(), String> {
+    let missing = |field: &str| format!("the field {field} is missing");
     for field in ["package", "version", "source"] {
         globals.get(field).ok_or_else(|| missing(field))?;
     }
@@ -143,19 +177,8 @@ pub(super) fn check_fields(stem: &str, globals: &RockspecGlobals) -> Result<(), 
     }
     globals
         .get("source")
-        .and_then(|s| s.get("url"))
+        .and_then(|source| source.get("url"))
         .ok_or_else(|| missing("source.url"))?;
-
-    let version = globals
-        .get("version")
-        .and_then(Value::text)
-        .unwrap_or_default();
-    if !is_rock_version(version) {
-        return Err(invalid(format!(
-            "{} is not VERSION-REVISION, such as 1.0.0-1",
-            quote_name(version)
-        )));
-    }
     Ok(())
 }
 
@@ -164,7 +187,7 @@ fn parse_format(text: &str) -> Option<Format> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// `[%w.]+-[%d]+`
+/// Whether the text is `VERSION-REVISION`, by LuaRocks's pattern `[%w.]+-[%d]+`.
 fn is_rock_version(text: &str) -> bool {
     text.rsplit_once('-').is_some_and(|(version, revision)| {
         let is_word = !version.is_empty()

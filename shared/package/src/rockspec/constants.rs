@@ -22,6 +22,8 @@ const KEYWORDS: [&str; 21] = [
     "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
 ];
 
+/// Evaluates the rockspec `source`; `name` is its file name, for errors.
+///
 /// # Errors
 /// `ROCKSPEC_UNREAD`, with the first line that needs Lua.
 pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
@@ -241,7 +243,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The tokenizer does not decode the other escapes exactly.
+/// Whether a string literal has only escapes that the tokenizer decodes exactly as Lua does.
 fn has_only_simple_escapes(literal: &[u8]) -> bool {
     literal
         .windows(2)

@@ -1,4 +1,7 @@
-//! Reads which file each module has, in all the forms that a rockspec's `build` may use.
+//! Reads the `build` table of a rockspec: which Lua modules it installs, and from which files.
+//!
+//! Modules are in `build.modules` or `build.install.lua`, and `build.platforms` may override both.
+//! An entry is usually `["a.b"] = "src/b.lua"`, but may also lack the name, or have several files.
 
 use kctl_shared::codes::Code;
 
@@ -52,31 +55,38 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     }
 
     for section in for_linux(Some(build)) {
-        // `none` copies nothing of build.modules.
-        let modules = if build_type == "none" {
-            None
-        } else {
-            section.get("modules")
+        read_section(spec, section, build_type);
+    }
+}
+
+/// Adds the modules of `build` itself, or of its override for one platform.
+fn read_section(spec: &mut Rockspec, section: &Value, build_type: &str) {
+    // A copied directory named `lua` ends up on the Lua path.
+    let copied_dirs = section
+        .get("copy_directories")
+        .and_then(Value::table)
+        .unwrap_or_default();
+    if copied_dirs.iter().any(|(_, dir)| dir.text() == Some("lua")) {
+        spec.unnamed_files.push("lua/".into());
+    }
+
+    // The build type `none` copies nothing of build.modules.
+    let modules = if build_type == "none" {
+        None
+    } else {
+        section.get("modules")
+    };
+    let installed_lua = section
+        .get("install")
+        .and_then(|install| install.get("lua"));
+    for list in [modules, installed_lua].into_iter().flatten() {
+        let Some(entries) = list.table() else {
+            let message = format!("a list of modules is a {}, not a table", list.kind());
+            spec.warnings.push((Code::ROCKSPEC_MODULES, message));
+            continue;
         };
-        let install = section.get("install").and_then(|i| i.get("lua"));
-        let copied_dirs = section
-            .get("copy_directories")
-            .and_then(Value::table)
-            .unwrap_or_default();
-        if copied_dirs
-            .iter()
-            .any(|(_, directory)| directory.text() == Some("lua"))
-        {
-            spec.unnamed_files.push("lua/".into());
-        }
-        for list in [modules, install].into_iter().flatten() {
-            if list.table().is_none() {
-                let message = format!("a list of modules is a {}, not a table", list.kind());
-                spec.warnings.push((Code::ROCKSPEC_MODULES, message));
-            }
-            for (key, value) in list.table().unwrap_or_default() {
-                add_module(spec, key, value);
-            }
+        for (key, value) in entries {
+            add_module(spec, key, value);
         }
     }
 }
@@ -94,6 +104,7 @@ fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
 
     let file = match files.as_slice() {
         [file] if file.ends_with(".lua") => *file,
+        // No Lua module: the sources of a C module, or data.
         files => {
             if let Key::Name(name) = key
                 && files.iter().any(|file| file.ends_with(".c"))
@@ -110,20 +121,23 @@ fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
         Key::Name(name) => name.replace('/', "."),
         // In a list of files, the path of a file gives the name of its module.
         Key::Index(_) => match path::split_plugin_path(file) {
-            Some(place) => {
-                let rest = place
-                    .rest
-                    .strip_suffix(".lua")
-                    .unwrap_or(place.rest)
-                    .replace('/', ".");
-                let rest = rest.strip_suffix(".init").unwrap_or(&rest);
-                format!("kong.plugins.{}.{rest}", place.name)
+            Some(place) => plugin_module_name(place),
+            None => {
+                spec.unnamed_files.push(file.to_owned());
+                return;
             }
-            None => return spec.unnamed_files.push(file.to_owned()),
         },
     };
 
     // An entry for a platform replaces the general one.
-    spec.modules.retain(|(m, _)| *m != module);
+    spec.modules.retain(|(name, _)| *name != module);
     spec.modules.push((module, file.to_owned()));
+}
+
+/// `kong.plugins.x.a` for `kong/plugins/x/a.lua` and `kong/plugins/x/a/init.lua`.
+fn plugin_module_name(place: path::PluginPath<'_>) -> String {
+    let without_extension = place.rest.strip_suffix(".lua").unwrap_or(place.rest);
+    let dotted = without_extension.replace('/', ".");
+    let rest = dotted.strip_suffix(".init").unwrap_or(&dotted);
+    format!("kong.plugins.{}.{rest}", place.name)
 }

@@ -32,10 +32,12 @@ fn pack_directory(code: &str, files: &[(&str, &str)], options: &LoadOptions) -> 
 
 const SPEC: &str = "kong-plugin-probe-1.2.0-1.rockspec";
 
+/// A rockspec that lists the handler of `probe`, and these further `modules`.
 fn spec(modules: &str) -> String {
     let own = "[\"kong.plugins.probe.handler\"] = \"kong/plugins/probe/handler.lua\"";
     format!(
-        "package = \"kong-plugin-probe\"\nversion = \"1.2.0-1\"\nsource = {{ url = \"git://example.com/probe\" }}\n\
+        "package = \"kong-plugin-probe\"\nversion = \"1.2.0-1\"\n\
+         source = {{ url = \"git://example.com/probe\" }}\n\
          build = {{ type = \"builtin\", modules = {{ {own}, {modules} }} }}\n"
     )
 }

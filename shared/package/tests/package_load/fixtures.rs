@@ -268,6 +268,7 @@ impl Tar {
 
 /// One pax record; its length counts itself.
 pub fn record(key: &str, value: &[u8]) -> Vec<u8> {
+    // The three bytes are the space, the `=` and the line end.
     let body = key.len() + value.len() + 3;
     let length = (1..)
         .find(|digits| format!("{}", body + digits).len() == *digits)

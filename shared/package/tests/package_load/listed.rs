@@ -1,5 +1,7 @@
 //! A rockspec that lists a plugin's handler decides the plugin's name, files and version, whichever
 //! path is given.
+//!
+//! Each test writes a repository with a plugin, usually `mark`. A file is a pair of path and text.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -8,8 +10,7 @@ use kctl_package::{LoadOptions, Package, load};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use crate::fixtures::plugins_in;
-use crate::fixtures::{Lua, write_tree};
+use crate::fixtures::{Lua, plugins_in, write_tree};
 
 /// A plugin's handler with this VERSION, or without one.
 fn handler(version: &str) -> String {
@@ -82,13 +83,18 @@ fn load_summary(path: &Path) -> String {
 
 #[test]
 fn a_rockspec_decides_the_files() {
+    // The ways to list the files in `src`. The last omits the schema, which is packed anyway.
     for build in [
-        "{ modules = { ['kong.plugins.mark.handler'] = 'src/handler.lua', ['kong.plugins.mark.schema'] = 'src/schema.lua' } }",
-        "{ modules = { ['kong.plugins.mark.handler'] = { 'src/handler.lua' }, ['kong.plugins.mark.schema'] = { sources = 'src/schema.lua' } } }",
-        "{ type = 'none', install = { lua = { ['kong.plugins.mark.handler'] = 'src/handler.lua', ['kong.plugins.mark.schema'] = './src/schema.lua' } } }",
+        "{ modules = { ['kong.plugins.mark.handler'] = 'src/handler.lua', \
+         ['kong.plugins.mark.schema'] = 'src/schema.lua' } }",
+        "{ modules = { ['kong.plugins.mark.handler'] = { 'src/handler.lua' }, \
+         ['kong.plugins.mark.schema'] = { sources = 'src/schema.lua' } } }",
+        "{ type = 'none', install = { lua = { ['kong.plugins.mark.handler'] = 'src/handler.lua', \
+         ['kong.plugins.mark.schema'] = './src/schema.lua' } } }",
         "{ modules = { ['kong.plugins.mark.handler'] = 'src/handler.lua' } }",
     ] {
         let dir = tempfile::tempdir().unwrap();
+        // The versions tell the two copies apart.
         write(dir.path(), plugin("kong/plugins/mark", "1.0.0"));
         write(dir.path(), plugin("src", "2.0.0"));
         let (name, text) = spec("mark-2.0.0", build);
@@ -127,6 +133,7 @@ fn a_rockspec_decides_the_name() {
         )],
     );
 
+    // The whole folder is packed under the rockspec's name, with `acme.util` as an extra module.
     let package = read(dir.path()).unwrap();
     assert_eq!(package.plugin.as_str(), "acme-mark");
     assert_eq!(package.files.len(), 4);
@@ -158,6 +165,7 @@ fn a_rockspec_decides_the_name() {
 fn a_given_rockspec_selects_its_own_plugin() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
+    // Two plugins, each with a current rockspec and an older one in a folder.
     for name in ["mark", "audit"] {
         write(root, plugin(&format!("kong/plugins/{name}"), "0.3.0"));
         let folder = format!("kong/plugins/{name}");
@@ -243,6 +251,7 @@ fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
             )],
         );
     }
+
     let named = LoadOptions {
         name: Some("mark".parse().unwrap()),
         ..Default::default()
@@ -356,6 +365,7 @@ fn examples_copies_and_parts_do_not_count_as_plugins() {
     for other in ["examples/hello", "mark", "src", "kong/plugins/mark/sub"] {
         write(root, plugin(other, "1.0.0"));
     }
+    // Beside another plugin, a folder needs both a handler and a schema.
     write(
         root,
         [
@@ -382,6 +392,7 @@ fn links_that_stay_inside_are_followed() {
         symlink(format!("..data/{name}"), mounted.join(name)).unwrap();
     }
     let package = read(&mounted).unwrap();
+    // The name comes from the schema.
     assert_eq!(package.plugin.as_str(), "any");
     assert_eq!(package.files.len(), 3);
     assert_eq!(read(dir.path()).unwrap().digest(), package.digest());

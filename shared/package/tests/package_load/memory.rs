@@ -98,17 +98,57 @@ fn largest_allowed_archive() -> Vec<u8> {
     tar.tgz()
 }
 
+/// Two files of 100 MiB outside the plugin. Only together do they exceed the limit of 128 MiB.
+fn large_foreign_files() -> Vec<u8> {
+    let first_header = Header::file(b"docs/movie", 100 << 20).bytes();
+    let second_header = Header::file(b"docs/more", 100 << 20).bytes();
+    [
+        gz(&first_header),
+        zeros_gz(64),
+        gz(&vec![0; 36 << 20]),
+        gz(&second_header),
+        zeros_gz(128),
+    ]
+    .concat()
+}
+
+/// Fewer files than the limit of entries, but each implies 121 directories.
+fn deep_directories() -> Vec<u8> {
+    let mut tar = Tar::default();
+    for n in 0..18_000 {
+        let path = format!("{n}/{}x.lua", "a/".repeat(120));
+        tar = tar.pax("path", path.as_bytes()).file(b"x", b"");
+    }
+    tar.tgz()
+}
+
+/// A zip whose 2,000 entries all point at the same 20 MiB.
+fn overlapping_entries() -> Vec<u8> {
+    let first_entry = Member::deflated(b"0", &vec![0; 20 << 20]);
+    let mut members = vec![first_entry.clone()];
+    members.extend((1..2000).map(|n| Member {
+        offset: Some(0),
+        data: vec![],
+        name: n.to_string().into_bytes(),
+        ..first_entry.clone()
+    }));
+    zip(&members)
+}
+
+/// A handler and 40 rockspecs, each of which copies a long constant 60,000 times.
+fn often_copied_constants() -> Vec<u8> {
+    let constants = format!("local a='{}'\n{}", "x".repeat(250), "b=a ".repeat(60_000));
+    let mut tar = Tar::default();
+    for n in 0..40 {
+        tar = tar.file(format!("w/{n}.rockspec").as_bytes(), constants.as_bytes());
+    }
+    tar.file(b"w/handler.lua", constants.as_bytes()).tgz()
+}
+
 /// Each case has a description, an archive, and the expected error code or `OK`.
 fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let huge_file_header = Header::file(b"kong/plugins/probe/handler.lua", 10 << 30).bytes();
     let inner_bomb = [gz(&huge_file_header), zeros_gz(3 << 10)].concat();
-    let deep_paths: Vec<String> = (0..18_000)
-        .map(|n| format!("{n}/{}x.lua", "a/".repeat(120)))
-        .collect();
-    let constants = format!("local a='{}'\n{}", "x".repeat(250), "b=a ".repeat(60_000));
-    let many_rockspecs = (0..40).fold(Tar::default(), |tar, n| {
-        tar.file(format!("w/{n}.rockspec").as_bytes(), constants.as_bytes())
-    });
     vec![
         (
             "10 GB of zeros",
@@ -117,18 +157,7 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ),
         (
             "10 GB of zeros in a foreign file",
-            {
-                let a = Header::file(b"docs/movie", 100 << 20).bytes();
-                let b = Header::file(b"docs/more", 100 << 20).bytes();
-                [
-                    gz(&a),
-                    zeros_gz(64),
-                    gz(&vec![0; 36 << 20]),
-                    gz(&b),
-                    zeros_gz(128),
-                ]
-                .concat()
-            },
+            large_foreign_files(),
             "ARCHIVE_TOO_LARGE",
         ),
         (
@@ -144,12 +173,7 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("a million entries", a_million_entries(), "TOO_MANY_ENTRIES"),
         (
             "directories without end",
-            deep_paths
-                .iter()
-                .fold(Tar::default(), |tar, p| {
-                    tar.pax("path", p.as_bytes()).file(b"x", b"")
-                })
-                .tgz(),
+            deep_directories(),
             "TOO_MANY_ENTRIES",
         ),
         (
@@ -165,26 +189,12 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ),
         (
             "overlapping entries",
-            {
-                let first_entry = Member::deflated(b"0", &vec![0; 20 << 20]);
-                let overlapping = (1..2000).map(|n| Member {
-                    offset: Some(0),
-                    data: vec![],
-                    name: n.to_string().into_bytes(),
-                    ..first_entry.clone()
-                });
-                zip(&[first_entry.clone()]
-                    .into_iter()
-                    .chain(overlapping)
-                    .collect::<Vec<_>>())
-            },
+            overlapping_entries(),
             "ARCHIVE_TOO_LARGE",
         ),
         (
             "constants that are used often",
-            many_rockspecs
-                .file(b"w/handler.lua", constants.as_bytes())
-                .tgz(),
+            often_copied_constants(),
             "OK",
         ),
         (

@@ -64,12 +64,19 @@ fn as_tgz(prefix: &str, files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(64)
+    })]
 
     #[test]
     fn directory_rock_tar_and_artifact_have_the_same_digest(files in sources()) {
+        // A directory gives a release with exactly these files.
         let dir = tempfile::tempdir().unwrap();
-        let list: Vec<_> = files.iter().map(|(path, bytes)| (format!("kong/plugins/probe/{path}"), bytes.clone())).collect();
+        let list: Vec<_> = files
+            .iter()
+            .map(|(path, bytes)| (format!("kong/plugins/probe/{path}"), bytes.clone()))
+            .collect();
         write_tree(dir.path(), &list);
         let options = LoadOptions::default();
         let package = load(dir.path(), &options, &NoEvaluator).unwrap();
@@ -77,11 +84,15 @@ proptest! {
         prop_assert_eq!(package.files.len(), files.len());
         prop_assert!(package.files.iter().all(|f| files.get(&f.entry.path) == Some(&f.bytes)));
 
-        let rock = load_bytes("p-1-1.all.rock", &as_zip("lua/kong/plugins/probe/", &files), &options).unwrap();
+        // A rock and a tar give the same release.
+        let rock_bytes = as_zip("lua/kong/plugins/probe/", &files);
+        let rock = load_bytes("p-1-1.all.rock", &rock_bytes, &options).unwrap();
         prop_assert_eq!(rock.digest(), digest);
-        let tgz = load_bytes("p.tar.gz", &as_tgz("probe-1.0/kong/plugins/probe/", &files), &options).unwrap();
+        let tgz_bytes = as_tgz("probe-1.0/kong/plugins/probe/", &files);
+        let tgz = load_bytes("p.tar.gz", &tgz_bytes, &options).unwrap();
         prop_assert_eq!(tgz.digest(), digest);
 
+        // All three have the same artifact, which can be read back.
         let artifact = package.to_artifact();
         prop_assert_eq!(&artifact, &rock.to_artifact());
         prop_assert_eq!(&artifact, &tgz.to_artifact());
@@ -89,15 +100,21 @@ proptest! {
         prop_assert_eq!(&read_back.files, &package.files);
         prop_assert_eq!(read_back.digest(), digest);
 
-        let (digest_on_disk, entries) = hash_tree(&dir.path().join("kong/plugins/probe"), &package.plugin).unwrap();
+        // Hashing the files on disk gives the same digest.
+        let plugin_dir = dir.path().join("kong/plugins/probe");
+        let (digest_on_disk, entries) = hash_tree(&plugin_dir, &package.plugin).unwrap();
         prop_assert_eq!(digest_on_disk, digest);
         prop_assert_eq!(entries.len(), files.len());
     }
 
     #[test]
-    fn no_input_causes_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..4096), magic in 0..4usize) {
+    fn no_input_causes_a_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..4096),
+        magic in 0..4usize,
+    ) {
         // Without a signature, or with that of a zip, a gzip or an empty zip.
-        let head: &[u8] = [&b""[..], b"PK\x03\x04", b"\x1f\x8b\x08\0\0\0\0\0\0\x03", b"PK\x05\x06"][magic];
+        let head: &[u8] =
+            [&b""[..], b"PK\x03\x04", b"\x1f\x8b\x08\0\0\0\0\0\0\x03", b"PK\x05\x06"][magic];
         let bytes = [head, &bytes].concat();
         prop_assert!(load_bytes("p", &bytes, &LoadOptions::default()).is_err());
         prop_assert!(Package::from_artifact(&bytes).is_err());

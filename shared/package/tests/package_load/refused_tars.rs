@@ -431,6 +431,7 @@ fn a_tar_without_exactly_one_validly_named_plugin_is_rejected() {
 
 #[test]
 fn too_many_entries_are_rejected() {
+    // A release may have 2,000 files, and an archive 20,000 entries.
     assert_all_rejected(vec![
         (
             "too many files",
@@ -465,6 +466,9 @@ fn damaged_and_incomplete_archives_are_rejected() {
         bytes[at] ^= 0xff;
         bytes
     };
+
+    // A tar ends with 1,024 zeros; this one has its second header at byte 1,024. A gzip ends with
+    // a checksum and a length of four bytes each.
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
         ("empty", Vec::new(), "NOT_AN_ARCHIVE"),
         ("Lua", b"return {}".to_vec(), "NOT_AN_ARCHIVE"),

@@ -9,6 +9,12 @@ const ROOT: &str = "lua/kong/plugins/probe/";
 const END_RECORD_LEN: usize = 22;
 const LIST_ENTRY_LEN: usize = 46;
 
+// Unix modes, with the file type in their upper bits.
+const SYMLINK_MODE: u32 = 0o120_777;
+const DEVICE_MODE: u32 = 0o020_644;
+const PIPE_MODE: u32 = 0o010_644;
+const SETUID_MODE: u32 = 0o104_755;
+
 /// A rock with the valid plugin `probe` and one more entry.
 fn rock_with(extra: Member) -> Vec<u8> {
     let mut members = probe_members(ROOT);
@@ -82,7 +88,7 @@ fn links_special_files_and_modes_are_rejected() {
         (
             "symlink out",
             rock_with(Member {
-                mode: 0o120_777,
+                mode: SYMLINK_MODE,
                 ..stored("x", b"../../etc/passwd")
             }),
             "LINK_NOT_ALLOWED",
@@ -90,7 +96,7 @@ fn links_special_files_and_modes_are_rejected() {
         (
             "symlink in the plugin",
             rock_with(Member {
-                mode: 0o120_777,
+                mode: SYMLINK_MODE,
                 ..stored(&format!("{ROOT}a.lua"), b"handler.lua")
             }),
             "LINK_NOT_ALLOWED",
@@ -98,7 +104,7 @@ fn links_special_files_and_modes_are_rejected() {
         (
             "device",
             rock_with(Member {
-                mode: 0o020_644,
+                mode: DEVICE_MODE,
                 ..stored("x", b"")
             }),
             "SPECIAL_FILE_NOT_ALLOWED",
@@ -106,7 +112,7 @@ fn links_special_files_and_modes_are_rejected() {
         (
             "pipe",
             rock_with(Member {
-                mode: 0o010_644,
+                mode: PIPE_MODE,
                 ..stored("x", b"")
             }),
             "SPECIAL_FILE_NOT_ALLOWED",
@@ -114,7 +120,7 @@ fn links_special_files_and_modes_are_rejected() {
         (
             "setuid",
             rock_with(Member {
-                mode: 0o104_755,
+                mode: SETUID_MODE,
                 ..in_plugin("a.lua")
             }),
             "MODE_NOT_ALLOWED",
@@ -289,6 +295,7 @@ fn damaged_empty_and_nested_zips_are_rejected() {
         ),
         (
             "a list that is elsewhere",
+            // A zip's last six bytes are the offset of the list, and the length of the comment.
             [&valid_rock[..valid_rock.len() - 6], &[1, 0, 0, 0, 0, 0]].concat(),
             "ARCHIVE_CORRUPT",
         ),

@@ -21,7 +21,8 @@ const SPEC: &str = "kong-plugin-probe-2.0.0-1.rockspec";
 #[test]
 fn each_layout_gives_its_files() {
     let src_spec = spec(
-        "['kong.plugins.probe.handler'] = 'src/handler.lua', ['kong.plugins.probe.schema'] = 'src/schema.lua'",
+        "['kong.plugins.probe.handler'] = 'src/handler.lua', \
+         ['kong.plugins.probe.schema'] = 'src/schema.lua'",
     );
     let init_spec = spec(
         "['kong.plugins.probe.handler'] = 'h/init.lua', ['kong.plugins.probe.schema'] = 's.lua'",
@@ -135,7 +136,8 @@ fn one_of_several_plugins_is_chosen_by_name_or_by_rockspec() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["a", "b"] {
         let spec = spec(&format!(
-            "['kong.plugins.{name}.handler'] = 'handler.lua', ['kong.plugins.{name}.schema'] = 'schema.lua'"
+            "['kong.plugins.{name}.handler'] = 'handler.lua', \
+             ['kong.plugins.{name}.schema'] = 'schema.lua'"
         ));
         let spec = spec.replace("kong-plugin-probe", &format!("kong-plugin-{name}"));
         let file = format!("plugins/{name}/kong-plugin-{name}-2.0.0-1.rockspec");
@@ -174,7 +176,8 @@ fn one_of_several_plugins_is_chosen_by_name_or_by_rockspec() {
 fn dependencies_and_extra_modules_of_a_rockspec_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let spec = spec(
-        "['kong.plugins.probe.handler'] = 'kong/plugins/probe/handler.lua', ['resty.probe'] = 'lib/resty.lua'",
+        "['kong.plugins.probe.handler'] = 'kong/plugins/probe/handler.lua', \
+         ['resty.probe'] = 'lib/resty.lua'",
     );
     let files = [
         (SPEC, spec.as_str()),

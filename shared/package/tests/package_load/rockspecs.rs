@@ -34,15 +34,17 @@ fn valid_spec() -> String {
 }
 
 const FILE: &str = "kong-plugin-probe-2.0.0-1.rockspec";
+/// How many files [`probe`] has.
+const PROBE_FILE_COUNT: usize = 3;
 
-#[test]
-fn invalid_rockspecs_are_rejected() {
+/// Each case has a description, a file name, the content, and the expected error code.
+fn invalid_rockspecs() -> Vec<(&'static str, &'static str, String, &'static str)> {
     let modules = |entry: &str| {
-        let own = "[\"kong.plugins.probe.handler\"] = \"HANDLER\", [\"kong.plugins.probe.schema\"] = \"SCHEMA\"";
+        let own = "[\"kong.plugins.probe.handler\"] = \"HANDLER\", \
+            [\"kong.plugins.probe.schema\"] = \"SCHEMA\"";
         spec("build", &format!("{{ modules = {{ {own}, {entry} }} }}"))
     };
-    // Description, file name, content, expected code.
-    let cases: Vec<(&str, &str, String, &str)> = vec![
+    vec![
         (
             "make",
             FILE,
@@ -115,8 +117,12 @@ fn invalid_rockspecs_are_rejected() {
             "os.execute(\"id\")".into(),
             "ROCKSPEC_INVALID",
         ),
-    ];
-    for (case, file, source, code) in &cases {
+    ]
+}
+
+#[test]
+fn invalid_rockspecs_are_rejected() {
+    for (case, file, source, code) in &invalid_rockspecs() {
         for (layout, prefix) in [
             ("as Kong wants it", "kong/plugins/probe/"),
             ("in src", "src/"),
@@ -158,7 +164,7 @@ fn invalid_rockspecs_are_rejected() {
                     .unwrap()
                     .files
                     .len(),
-                3,
+                PROBE_FILE_COUNT,
                 "{case}"
             );
             assert_eq!(snapshot(dir.path()), before, "{case}");
@@ -223,7 +229,7 @@ fn harmless_mistakes_are_accepted() {
         let result = load(dir.path(), &LoadOptions::default(), &Lua);
         assert_eq!(
             result.unwrap_or_else(|e| panic!("{case}: {e}")).files.len(),
-            3,
+            PROBE_FILE_COUNT,
             "{case}"
         );
     }

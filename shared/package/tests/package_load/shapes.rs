@@ -1,4 +1,6 @@
 //! Valid plugins in every form of archive and directory: which files, name and version each gives.
+//!
+//! A *bare* plugin is one outside any `kong/plugins`. `w/` is an archive's wrapping directory.
 
 use std::fs;
 
@@ -29,7 +31,8 @@ fn bare_spec(stem: &str) -> String {
         })
         .unwrap();
     format!(
-        "package = {package:?}\nversion = {version:?}\nsource = {{ url = \"git://x\" }}\nbuild = {{}}\n"
+        "package = {package:?}\nversion = {version:?}\nsource = {{ url = \"git://x\" }}\n\
+         build = {{}}\n"
     )
 }
 
@@ -139,6 +142,7 @@ fn every_archive_layout_gives_the_same_release() {
             Tar::default().file(b"s/p.zip", &rock("", vec![])).tgz(),
         ),
     ];
+
     let digest = load_bytes(
         "x.tgz",
         &tgz_below("kong/plugins/probe/"),
@@ -398,6 +402,8 @@ fn a_placed_tree_has_the_digest_of_its_release() {
     let (digest, entries) = hash_tree(&root, &package.plugin).unwrap();
     assert_eq!(digest, package.digest());
     assert!(entries.iter().eq(package.files.iter().map(|f| &f.entry)));
+
+    // On disk, even a dotfile changes the digest.
     fs::write(root.join(".extra"), "").unwrap();
     assert_ne!(hash_tree(&root, &package.plugin).unwrap().0, digest);
 }

@@ -21,26 +21,29 @@ const MAX_LISTED_VERSIONS: usize = 5;
 
 type Proof = DerivationTree<String, Ranges<usize>, &'static str>;
 
-enum Reason {
-    /// No server has a version that a requirement admits.
+/// A requirement that fails, and the line of the error message that explains it.
+struct Reason {
+    line: String,
+    requirement: Requirement,
+    kind: ReasonKind,
+}
+
+enum ReasonKind {
+    /// No server has a version that the requirement admits.
     Missing {
-        line: String,
-        requirement: Requirement,
         /// `NAME@VERSION` of a development version that would match.
         development_version: Option<String>,
     },
-    /// A requirement contradicts a rock on the nodes, or another requirement.
-    Conflict {
-        line: String,
-        requirement: Requirement,
-    },
+    /// The requirement contradicts a rock on the nodes, or another requirement.
+    Conflict,
 }
 
 impl Reason {
     fn conflict(line: String, requirement: &Requirement) -> Self {
-        Self::Conflict {
+        Self {
             line,
             requirement: requirement.clone(),
+            kind: ReasonKind::Conflict,
         }
     }
 }
@@ -53,29 +56,31 @@ struct Demand<'a> {
 
 pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> NoSolution {
     let reasons = collect_reasons(problem, &find_involved_versions(proof));
-    let mut lines: Vec<&str> = Vec::new();
-    let mut needed_rocks = BTreeSet::new();
-    for Reason::Missing {
-        line, requirement, ..
-    }
-    | Reason::Conflict { line, requirement } in &reasons
-    {
-        if !lines.contains(&line.as_str()) {
-            if lines.len() < MAX_REASONS {
-                needed_rocks.insert(requirement.full_name());
-            }
-            lines.push(line);
+    let mut distinct: Vec<&Reason> = Vec::new();
+    for reason in &reasons {
+        if distinct.iter().all(|earlier| earlier.line != reason.line) {
+            distinct.push(reason);
         }
     }
-    let more = match lines.len().saturating_sub(MAX_REASONS) {
+
+    let shown = distinct.iter().take(MAX_REASONS);
+    NoSolution {
+        fault: build_fault(&distinct),
+        needed_rocks: shown.map(|reason| reason.requirement.full_name()).collect(),
+    }
+}
+
+/// Lists the first few reasons. The very first one decides the error's code and hint.
+fn build_fault(reasons: &[&Reason]) -> Fault {
+    let lines: String = reasons
+        .iter()
+        .take(MAX_REASONS)
+        .map(|Reason { line, .. }| format!("\n    {line}"))
+        .collect();
+    let more = match reasons.len().saturating_sub(MAX_REASONS) {
         0 => String::new(),
         more => format!("\n    and {more} more, with older versions"),
     };
-    let lines: String = lines
-        .iter()
-        .take(MAX_REASONS)
-        .map(|line| format!("\n    {line}"))
-        .collect();
 
     let missing = || {
         Fault::new(
@@ -83,8 +88,12 @@ pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> NoSolutio
             format!("a dependency is missing:{lines}{more}"),
         )
     };
-    let fault = match reasons.first() {
-        Some(Reason::Conflict { requirement, .. }) => {
+    match reasons.first() {
+        Some(Reason {
+            kind: ReasonKind::Conflict,
+            requirement,
+            ..
+        }) => {
             let rock = &requirement.name;
             let message = format!("the dependencies conflict:{lines}{more}");
             Fault::new(Code::DEPENDENCY_CONFLICT, message).hint(format!(
@@ -92,8 +101,11 @@ pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> NoSolutio
                  or, if the nodes have a {rock} that works for it, add --provided {rock}"
             ))
         }
-        Some(Reason::Missing {
-            development_version: Some(version),
+        Some(Reason {
+            kind:
+                ReasonKind::Missing {
+                    development_version: Some(version),
+                },
             ..
         }) => missing().hint(format!(
             "kctl takes a development version only if you name it: add {version} after the plugin"
@@ -102,10 +114,6 @@ pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> NoSolutio
             "add its server with another --rocks-server; \
              or, if the nodes have it, add --provided NAME",
         ),
-    };
-    NoSolution {
-        fault,
-        needed_rocks,
     }
 }
 
@@ -116,6 +124,7 @@ fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
     let mut seen = BTreeSet::new();
     while let Some(step) = todo.pop() {
         match step {
+            // A leaf of the proof: these versions have a dependency, or are unusable.
             DerivationTree::External(
                 External::FromDependencyOf(name, ranks, ..) | External::Custom(name, ranks, _),
             ) => {
@@ -124,6 +133,7 @@ fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
                     .and_modify(|all| *all = all.union(ranks))
                     .or_insert_with(|| ranks.clone());
             }
+            // A conclusion from two causes. It may occur several times, but is followed only once.
             DerivationTree::Derived(derived)
                 if derived.shared_id.is_none_or(|id| seen.insert(id)) =>
             {
@@ -138,6 +148,7 @@ fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
 /// Walks from the roots through the involved versions, the preferred ones first, and collects each
 /// requirement that fails.
 fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> Vec<Reason> {
+    // Each item is a chain such as `my-plugin → a 1.0`, and the requirements of its last rock.
     let mut queue: VecDeque<(String, &Vec<Requirement>)> = problem
         .roots
         .iter()
@@ -164,14 +175,7 @@ fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize
                 continue;
             }
 
-            // An earlier requirement for this rock may allow none of these versions.
-            let contradiction = demands.iter().find(|earlier| {
-                earlier.requirement.name == *name
-                    && problem
-                        .ranks(earlier.requirement)
-                        .all(|rank| !ranks.contains(&rank))
-            });
-            if let Some(earlier) = contradiction {
+            if let Some(earlier) = find_contradiction(problem, &demands, name, &ranks) {
                 reasons.push(Reason::conflict(
                     format!("{}, but\n    {line}", earlier.line),
                     requirement,
@@ -182,6 +186,7 @@ fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize
                 requirement,
             });
 
+            // Go on with the dependencies of the versions that the proof mentions.
             let Some(involved_ranks) = involved.get(name.as_str()) else {
                 continue;
             };
@@ -209,6 +214,21 @@ fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize
     } else {
         reasons
     }
+}
+
+/// Finds an earlier demand for the rock `name` that allows none of these `ranks`.
+fn find_contradiction<'a>(
+    problem: &Problem<'_>,
+    demands: &'a [Demand<'a>],
+    name: &str,
+    ranks: &BTreeSet<usize>,
+) -> Option<&'a Demand<'a>> {
+    demands.iter().find(|earlier| {
+        earlier.requirement.name == name
+            && problem
+                .ranks(earlier.requirement)
+                .all(|rank| !ranks.contains(&rank))
+    })
 }
 
 /// Three requirements can exclude each other although any two of them agree. This lists all
@@ -248,9 +268,11 @@ fn explain_missing(problem: &Problem<'_>, requirement: &Requirement, line: &str)
         .iter()
         .find(|(_, version)| requirement.matches(version))
         .map(|(rock, version)| format!("{rock}@{version}"));
-    Reason::Missing {
+    Reason {
         line: format!("{line}, {availability}"),
         requirement: requirement.clone(),
-        development_version,
+        kind: ReasonKind::Missing {
+            development_version,
+        },
     }
 }

@@ -62,7 +62,9 @@ impl Wire<pb::Probe> for Probe {
 entry!(WatchTask { plugin: PluginName, probes: Vec<Probe> });
 
 message! {
-    TrafficReport { busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms }
+    TrafficReport {
+        busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms,
+    }
     to_wire(report) { until_ms: report.timeline.until.0, slices: report.timeline.slices.to_wire() }
     from_wire(proto) {
         timeline: Timeline {

@@ -131,16 +131,28 @@ scalars! {
     u64 as u64: Clone::clone, |field| Ok(field);
     String as String: Clone::clone, |field| Ok(field);
     Code as String: ToString::to_string, |text| Ok(Code::parse(&text));
-    Digest as String: ToString::to_string, |text| text.parse().map_err(|e| bad_message("digest", e));
     KongRole as String: ToString::to_string, |text| Ok(KongRole::parse(&text));
-    KongState as String: ToString::to_string, |text| Ok(KongState::parse(&text).unwrap_or_default());
-    NodeId as String: ToString::to_string, |text| NodeId::parse(&text).map_err(|e| bad_message("node id", e.message));
     OperationId as String: ToString::to_string, |text| Ok(OperationId::new(text));
-    PluginName as String: ToString::to_string, |text| PluginName::parse(&text).map_err(|e| bad_message("plugin name", e.message));
-    PreflightCheck as String: ToString::to_string, |text| Ok(PreflightCheck::parse(&text).unwrap_or_default());
-    Purpose as String: ToString::to_string, |text| Ok(Purpose::parse(&text).unwrap_or_default());
-    Stage as String: ToString::to_string, |text| Stage::parse(&text).ok_or_else(|| bad_message("stage", text));
-    StepWord as String: ToString::to_string, |text| Ok(StepWord::parse(&text).unwrap_or_default());
+
+    // For these, an unknown word is read as the default.
+    KongState as String: ToString::to_string,
+        |text| Ok(KongState::parse(&text).unwrap_or_default());
+    PreflightCheck as String: ToString::to_string,
+        |text| Ok(PreflightCheck::parse(&text).unwrap_or_default());
+    Purpose as String: ToString::to_string,
+        |text| Ok(Purpose::parse(&text).unwrap_or_default());
+    StepWord as String: ToString::to_string,
+        |text| Ok(StepWord::parse(&text).unwrap_or_default());
+
+    // For these, an invalid text rejects the whole message.
+    Digest as String: ToString::to_string,
+        |text| text.parse().map_err(|e| bad_message("digest", e));
+    NodeId as String: ToString::to_string,
+        |text| NodeId::parse(&text).map_err(|e| bad_message("node id", e.message));
+    PluginName as String: ToString::to_string,
+        |text| PluginName::parse(&text).map_err(|e| bad_message("plugin name", e.message));
+    Stage as String: ToString::to_string,
+        |text| Stage::parse(&text).ok_or_else(|| bad_message("stage", text));
 }
 
 impl<P, T: Wire<P>> Wire<Option<P>> for Option<T> {

@@ -42,7 +42,8 @@ enum Token {
     End,
 }
 
-/// Evaluates the expression at the beginning of `text`. The length includes the closing `}}`.
+/// Evaluates the expression at the beginning of `text`, which follows a `${{`. Returns its value,
+/// and its length including the closing `}}`.
 pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), ExpressionError> {
     let (tokens, length) = tokenize(text)?;
     let mut expression = Expression {
@@ -66,6 +67,7 @@ fn tokenize(text: &str) -> Result<(Vec<Token>, usize), ExpressionError> {
         )
     };
     let mut tokens = Vec::new();
+    // The caller handles the dashes of `${{- ` and ` -}}`, which trim white space.
     let mut rest = text.strip_prefix("- ").unwrap_or(text);
 
     while tokens.len() < MAX_TOKENS {
@@ -84,30 +86,14 @@ fn tokenize(text: &str) -> Result<(Vec<Token>, usize), ExpressionError> {
             '|' => (Token::Pipe, 1),
             '(' => (Token::OpenParen, 1),
             ')' => (Token::CloseParen, 1),
-            '`' => {
-                let length = rest[1..]
-                    .find(['`', '\n'])
-                    .filter(|end| rest[1 + end..].starts_with('`'))
-                    .ok_or_else(unclosed)?;
-                (Token::Text(rest[1..=length].to_owned()), length + 2)
-            }
+            '`' => read_raw_string(rest).ok_or_else(unclosed)?,
             '"' => read_quoted(rest).ok_or_else(unclosed)?,
-            _ => {
-                let end = rest.find(|c: char| !c.is_alphanumeric() && !"_.+-$".contains(c));
-                let token = &rest[..end.unwrap_or(rest.len())];
-                if token.is_empty() {
-                    return Err(error(
-                        format!("an expression cannot contain {first:?}"),
-                        USAGE_HINT,
-                    ));
-                }
-                (
-                    token
-                        .parse()
-                        .map_or_else(|_| Token::Name(token.to_owned()), Token::Number),
-                    token.len(),
+            _ => read_word(rest).ok_or_else(|| {
+                error(
+                    format!("an expression cannot contain {first:?}"),
+                    USAGE_HINT,
                 )
-            }
+            })?,
         };
 
         tokens.push(token);
@@ -116,7 +102,32 @@ fn tokenize(text: &str) -> Result<(Vec<Token>, usize), ExpressionError> {
     Err(error("an expression is too long", USAGE_HINT))
 }
 
-/// Reads a string in double quotes.
+/// Reads a name or a number, and returns it with its length.
+fn read_word(text: &str) -> Option<(Token, usize)> {
+    let end = text.find(|c: char| !c.is_alphanumeric() && !"_.+-$".contains(c));
+    let word = &text[..end.unwrap_or(text.len())];
+    if word.is_empty() {
+        return None;
+    }
+
+    let token = match word.parse::<i64>() {
+        Ok(number) => Token::Number(number),
+        Err(_) => Token::Name(word.to_owned()),
+    };
+    Some((token, word.len()))
+}
+
+/// Reads a string in backticks, which has no escapes and must end in the same line.
+fn read_raw_string(text: &str) -> Option<(Token, usize)> {
+    let content = &text[1..];
+    let end = content.find(['`', '\n'])?;
+    if !content[end..].starts_with('`') {
+        return None;
+    }
+    Some((Token::Text(content[..end].to_owned()), end + 2))
+}
+
+/// Reads a string in double quotes, and returns it with its length.
 fn read_quoted(text: &str) -> Option<(Token, usize)> {
     let mut value = String::new();
     let mut characters = text.char_indices().skip(1);

@@ -41,6 +41,7 @@ impl Map {
             };
         };
 
+        // Problems with a value are reported at the line of its key.
         node.at = at;
         if !(key.plain && key.text == MERGE) {
             self.entries.push((key, node));

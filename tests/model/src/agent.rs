@@ -4,6 +4,9 @@
 //! - [`follow_spec`] accepts a spec.
 //! - [`act`] moves the node towards it: write kong.conf, prepare, reload, verify, or roll back.
 //! - [`begin_scan`] and [`continue_scan`] delete or re-create entities, if the node is the applier.
+//!
+//! The model has one plugin, so a boolean says whether a place (kong.conf, the workers) has it. A
+//! [`Mask`] is a bit set of entities. `has_mutant` is true only in a test that plants that bug.
 
 use crate::invariants::Invariant;
 use crate::machine::{Activity, Machine, Scan, TaskReport};
@@ -53,9 +56,11 @@ pub fn act(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect>
             machine.kong.pending_reload = Some(kong.prepared);
             Activity::Reloading(wanted)
         }
+        // Wait for the new workers.
         Activity::Reloading(_) | Activity::RollbackReloading if kong.pending_reload.is_some() => {
             return None;
         }
+        // The verification: the new workers have what was wanted, or the agent rolls back.
         Activity::Reloading(wanted) if kong.loaded == wanted => {
             machine.disk.proven = wanted;
             Activity::Idle
@@ -78,6 +83,7 @@ pub fn act(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect>
             Activity::RollbackReloading
         }
         Activity::RollbackReloading => {
+            // The agent does not try again until it gets a new grant.
             machine.disk.failed = spec.grant;
             Activity::Idle
         }
@@ -91,6 +97,7 @@ fn start_change(setup: &Setup, machine: &mut Machine, kong_refuses: bool) -> Opt
     let kong = machine.kong;
     let proven = machine.disk.proven;
     let has_given_up = machine.disk.failed == spec.grant;
+    // A spec without a grant does not name the plugin.
     if spec.grant == 0 {
         return None;
     }
@@ -108,6 +115,7 @@ fn start_change(setup: &Setup, machine: &mut Machine, kong_refuses: bool) -> Opt
         !proven && !is_in_kong
     };
     if !matches_spec && !has_given_up {
+        // Kong needs no change; only the record of that is missing.
         if kong.is_settled(spec.enabled) {
             machine.disk.proven = spec.enabled;
             return Some(Effect::Nothing);
@@ -143,20 +151,20 @@ pub fn follow_spec(setup: &Setup, machine: &mut Machine, spec: Spec) -> SpecOutc
     if spec.generation + slack < current.generation || spec == current {
         return SpecOutcome::Ignored;
     }
+
     let conflicts = spec.generation == current.generation && !spec.has_same_content(&current);
     let went_back = spec.generation < machine.highest_generation;
     machine.disk.spec = spec;
     machine.highest_generation = machine.highest_generation.max(spec.generation);
-    if !setup.has_mutant(Mutant::FenceOffByOne) && !setup.has_mutant(Mutant::FenceForgotten) {
-        // The agent would reject older specs. Dropping them now saves states.
-        for slot in machine
-            .specs_in_flight
-            .iter_mut()
-            .filter(|queued| queued.is_some_and(|queued| queued.generation < spec.generation))
-        {
-            *slot = None;
+    let rejects_older_specs =
+        !setup.has_mutant(Mutant::FenceOffByOne) && !setup.has_mutant(Mutant::FenceForgotten);
+    if rejects_older_specs {
+        // Dropping them now saves states.
+        for slot in &mut machine.specs_in_flight {
+            slot.take_if(|queued| queued.generation < spec.generation);
         }
     }
+
     if conflicts || went_back {
         SpecOutcome::Violates(Invariant::I8)
     } else {
@@ -200,7 +208,7 @@ pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool 
 }
 
 /// Makes one request of a scan: deletes or re-creates an entity. After the last request the scan is
-/// complete. Returns the deleted entity, or 0.
+/// complete. Returns the set of deleted entities (at most one), or `None` if the scan must wait.
 pub fn continue_scan(setup: &Setup, machine: &mut Machine, entities: &mut Mask) -> Option<Mask> {
     if !machine.has_lease {
         return None;
@@ -242,6 +250,7 @@ fn report_scan(setup: &Setup, machine: &mut Machine, scan: Scan) {
     } else {
         0
     };
+    // Only this bug must tell consecutive scans apart. Otherwise the bit stays off, to save states.
     let parity = setup.has_mutant(Mutant::FenceByArrival)
         && !machine.task.is_some_and(|report| report.parity);
     machine.task = Some(TaskReport {

@@ -3,6 +3,8 @@
 //! A command may be committed long after it was proposed, so *guards* check it against the current
 //! state. The model has every guard of the product's `apply`, and a [`Mutant`] switches one off.
 //! This file handles nodes and the start of an operation.
+//!
+//! Sets of nodes are bit masks. The `generation` grows with each command that changes a spec.
 
 mod progress;
 pub mod reroute;
@@ -73,6 +75,7 @@ pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> ApplyRe
     }
 }
 
+/// Records a start of a node's agent. `boot` counts these starts from 1.
 fn register(setup: &Setup, cluster: &mut Cluster, node: usize, boot: u8) -> ApplyResult {
     let known_boot = cluster.boots[node];
     if !setup.has_mutant(Mutant::NoIncarnationCheck) {
@@ -103,6 +106,7 @@ fn add_to_open_steps(setup: &Setup, operation: &mut Operation, node: usize) {
         Kind::Install => &[StepKind::Enable],
         Kind::Remove => &[StepKind::Disable, StepKind::Purge],
     };
+    // The node joins the last open step of each kind.
     for kind in kinds {
         if let Some(step) = operation
             .steps
@@ -202,6 +206,7 @@ fn drop_departed_nodes(setup: &Setup, staying: Mask, operation: &mut Operation) 
 
 fn start(setup: &Setup, cluster: &mut Cluster, kind: Kind, steps: &[Step]) -> ApplyResult {
     guard(cluster.lock.is_none())?;
+    // Only an installed plugin can be removed, and only a missing one installed.
     guard(cluster.installed == (kind == Kind::Remove))?;
     let registered = cluster.registered();
     guard(steps.iter().all(|step| is_subset(step.members, registered)))?;

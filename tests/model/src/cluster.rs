@@ -2,6 +2,7 @@
 //!
 //! An operation is a list of steps with a cursor. A node performs a step once it is *dispatched*,
 //! which gives it a *grant*: the generation at that moment. Grants start at 1, so 0 means "none".
+//! A [`Mask`] is a bit set of nodes or of entities.
 
 use std::fmt;
 

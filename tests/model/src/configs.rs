@@ -156,6 +156,11 @@ impl World {
         }
     }
 
+    /// Whether Kong has the value of a later revision than this one.
+    fn has_newer_value_than(&self, revision: u8) -> bool {
+        self.kong_value != FOREIGN_VALUE && self.kong_value > revision
+    }
+
     /// Applies an event. `None` if the event is impossible now.
     fn apply_action(&mut self, setup: &Setup, action: &Action) -> Option<()> {
         match *action {
@@ -231,6 +236,7 @@ impl World {
         Some(())
     }
 
+    /// Lets an agent complete its task if Kong has the revision, or else decide to write it.
     fn compare(&mut self, setup: &Setup, node: usize) -> Option<()> {
         let node = &mut self.nodes[node];
         let task = node.task?;
@@ -261,8 +267,7 @@ impl World {
 
         if self.changed_since_applied {
             self.violation = Some(Invariant::ForeignChangesStay);
-        } else if self.kong_value != FOREIGN_VALUE && self.kong_value > pending_write.task.revision
-        {
+        } else if self.has_newer_value_than(pending_write.task.revision) {
             self.violation = Some(Invariant::NewestStays);
         }
         self.kong_value = pending_write.task.revision;
@@ -317,6 +322,7 @@ impl Model for Setup {
             actions.push(Action::ForeignChange);
         }
         actions.push(Action::MarkApplied);
+
         for node in 0..NODES {
             if world.can_assign(self, node) {
                 actions.push(Action::Assign(node));

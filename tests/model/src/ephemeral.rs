@@ -2,7 +2,8 @@
 //!
 //! A *pod* is a running Kong with its agent. Pods start under a few node names, lose their
 //! connection, and end. An ending pod sends a *goodbye*, which asks the leader to forget its node.
-//! Each operation has two waves: one node, then the rest.
+//! A node that the leader does not hear is *silent*. Each operation has two waves: one node, then
+//! the rest. Sets of nodes are bit masks.
 //!
 //! [`leader`] has the decisions; this file has the pods, the events and the invariants.
 //!
@@ -31,12 +32,13 @@ pub const EXACT: &str = "exact";
 pub const ENDS: &str = "ends";
 pub const INVARIANTS: [&str; 5] = [PROOF, NAMED, GOODBYE, EXACT, ENDS];
 /// States that must be reached; otherwise a run proves nothing.
-pub const GOALS: [&str; 4] = [
-    "all done",
-    "a wave is refilled",
-    "a silent node is named",
-    "a leftover",
-];
+pub const GOALS: [&str; 4] = [ALL_DONE, WAVE_REFILLED, SILENT_NODE_NAMED, LEFTOVER];
+const ALL_DONE: &str = "all done";
+/// The pod of the first wave has ended, and another one has proved that wave.
+const WAVE_REFILLED: &str = "a wave is refilled";
+const SILENT_NODE_NAMED: &str = "a silent node is named";
+/// A node may have the plugin although its group does not.
+const LEFTOVER: &str = "a leftover";
 
 /// A guard to leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +104,7 @@ pub struct Budget {
 enum PodState {
     #[default]
     Ended,
+    /// The pod serves, but cannot reach the leader.
     Cut,
     Connecting,
     Connected,
@@ -365,7 +368,11 @@ impl World {
                     return;
                 };
                 let others_wait = wave == 0 && install.waves[1].open != 0;
-                let proved = self.proved[wave] | if others_wait { 0 } else { self.proved[0] };
+                let proved = if others_wait {
+                    self.proved[wave]
+                } else {
+                    self.proved[wave] | self.proved[0]
+                };
                 self.require(PROOF, proved & before.present() != 0);
             }
             Command::Finish { .. } => {
@@ -460,14 +467,16 @@ impl Model for Setup {
             Property::always(ENDS, |setup: &Self, world: &World| {
                 world.cluster.operation.is_none() || world.settled_pods(setup).next().is_none()
             }),
-            Property::sometimes(GOALS[0], |setup: &Self, world: &World| {
+            Property::sometimes(ALL_DONE, |setup: &Self, world: &World| {
                 world.requests_made == setup.requests.len() && world.cluster.operation.is_none()
             }),
-            Property::sometimes(GOALS[1], |_, world: &World| {
+            Property::sometimes(WAVE_REFILLED, |_, world: &World| {
                 world.goodbyes[0].is_some() && world.proved[0] & !bit(0) != 0
             }),
-            Property::sometimes(GOALS[2], |_, world: &World| world.cluster.missed_nodes != 0),
-            Property::sometimes(GOALS[3], |_, world: &World| {
+            Property::sometimes(SILENT_NODE_NAMED, |_, world: &World| {
+                world.cluster.missed_nodes != 0
+            }),
+            Property::sometimes(LEFTOVER, |_, world: &World| {
                 world.cluster.records.iter().flatten().any(|r| r.leftover)
             }),
         ]

@@ -1,6 +1,9 @@
 //! The invariants of ARCHITECTURE.md, as far as the model can state them. Violations are kept in
 //! the state, so that the checker finds the shortest path to them.
 //!
+//! A removal passes the *detach barrier* once the entities are deleted, the *Admin API fence* once
+//! no Admin API has the plugin, and the *unload barrier* once no worker has it.
+//!
 //! - **I1** Files are deleted only if nothing on the node needs them, and only while an install is
 //!   rolled back or after the unload barrier. By then no node of the group runs the plugin.
 //! - **I2** No kong.conf drops the plugin before the detach barrier, except to roll back an
@@ -33,6 +36,7 @@ use crate::world::World;
 
 pub(crate) use state::{check_agent_step, check_state, check_verdicts};
 
+/// The invariants that the module's header describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
     I1,

@@ -3,6 +3,9 @@
 //!
 //! For the current step, the leader dispatches nodes, turns their reports into verdicts, and passes
 //! the barrier once every node has one. The module `detach` has the steps that work on entities.
+//!
+//! A dispatch gives a node a *grant*, and only a report with that grant counts. A [`Mask`] is a bit
+//! set of nodes, so 0 means "no node". `has_mutant` is true only in a test that plants that bug.
 
 mod detach;
 
@@ -56,6 +59,7 @@ impl Round<'_> {
                 phase: final_phase(operation),
             });
         };
+
         match self.watch_entities(id, operation, step) {
             Next::Propose(command) => return Some(command),
             Next::Wait => return None,

@@ -1,4 +1,7 @@
 //! The model's `node_spec`: computes the desired state of a node from the replicated state.
+//!
+//! A node is *dispatched* for a step when the leader gives it a nonzero *grant*. The *applier* is
+//! the one node that deletes and re-creates entities.
 
 use crate::cluster::{Cluster, Kind, Operation, Phase, StepKind, StepPhase};
 use crate::mask::Mask;

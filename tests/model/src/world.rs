@@ -2,7 +2,7 @@
 //! entities.
 //!
 //! The checker clones a [`World`] for each event. The parts that most events leave alone are shared
-//! through `Arc`.
+//! through `Arc`. `has_mutant` is true only in a test that plants that bug.
 
 use std::sync::Arc;
 
@@ -43,6 +43,7 @@ pub struct Deposed {
 impl World {
     /// The first state: each member has registered, matches its spec, and has reported that.
     pub fn new(setup: &Setup) -> Self {
+        // A boot number counts the starts of an agent; 0 means that its node is not registered.
         let boots = std::array::from_fn(|node| u8::from(has(setup.members, node)));
         let cluster = Cluster {
             generation: 1,
@@ -145,11 +146,13 @@ impl World {
         };
         let accepts_any_boot = setup.has_mutant(Mutant::NoIncarnationCheck);
         let known_boot = self.cluster.boots[node];
-        if (known_boot == 0 || report.boot < known_boot) && !accepts_any_boot {
+        let is_unregistered = known_boot == 0;
+        if (is_unregistered || report.boot < known_boot) && !accepts_any_boot {
             return false;
         }
 
         let mut changed = false;
+        // The first report after a restart registers the new start.
         if report.boot != known_boot {
             changed |= self.commit(
                 setup,
@@ -180,6 +183,7 @@ impl World {
 
         let inventory = Arc::make_mut(&mut self.inventory);
         inventory.reports[node] = Some(report);
+        // With this bug, the leader notes when a scan arrives instead of when it began.
         if setup.has_mutant(Mutant::FenceByArrival)
             && let Some(scan) = report.task
         {

@@ -8,7 +8,7 @@ use kctl_model::ephemeral::{
 };
 use stateright::{Checker, HasDiscoveries, Model as _};
 
-/// Two pods, which may both be replaced.
+/// Two pods, which may both be replaced. `running` and `names` have one bit for each node.
 const INSTALL: Setup = Setup {
     running: 0b11,
     names: 0b11,
@@ -27,8 +27,8 @@ const REMOVE: Setup = Setup {
 };
 /// Pods replace each other under one name, while a decision about a former one is delayed.
 const DELAYED_DECISION: Setup = Setup {
-    running: 1,
-    names: 1,
+    running: 0b1,
+    names: 0b1,
     budget: Budget {
         starts: 2,
         stops: 2,

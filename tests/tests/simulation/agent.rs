@@ -34,6 +34,8 @@ const FAILURE_CHANCE: f64 = 0.1;
 const FAILED_PROOF_CHANCE: f64 = 0.4;
 /// The chance that a preflight misses a broken release.
 const MISSED_ERROR_CHANCE: f64 = 0.3;
+/// The shortest time between two reloads of a node.
+const RELOAD_INTERVAL_MS: u64 = 300;
 
 /// Everything outside of its node that an agent can use in one step.
 pub struct Environment<'a> {
@@ -92,6 +94,7 @@ pub struct Reload {
     pub spec: Option<Box<NodeSpec>>,
 }
 
+/// One installation of the agent, with its process if that is running.
 #[derive(Debug)]
 pub struct Agent {
     /// The state on disk.
@@ -102,11 +105,14 @@ pub struct Agent {
 /// The memory of a running agent, which is lost when it is killed.
 #[derive(Debug, Default)]
 pub struct Process {
+    /// The working copy of [`Agent::ledger`].
     pub ledger: LedgerState,
+    /// Specs that have arrived, and that the agent has not looked at yet.
     pub inbox: VecDeque<NodeSpec>,
     change: Option<Change>,
-    /// The running scan of entities, and the report on such scans.
+    /// The running scan of entities.
     pub scan: Option<Scan>,
+    /// The result of the scans so far.
     pub report: Option<EntityReport>,
     pub configs: ConfigWork,
     pub scanned_at: Timestamp,
@@ -138,6 +144,7 @@ impl Agent {
         agent
     }
 
+    /// Starts a new process. One that is still running is killed.
     pub fn start(&mut self) {
         // Only the written state survives a restart.
         let written = serde_json::to_vec(&self.ledger).unwrap();
@@ -215,6 +222,7 @@ pub fn plugins_in_use(entities: &BTreeMap<String, PluginName>) -> BTreeSet<Plugi
 }
 
 impl Process {
+    /// Whether no change of Kong is running and no rollback is due.
     pub fn is_at_rest(&self) -> bool {
         self.change.is_none() && !self.ledger.rollback_due
     }
@@ -224,6 +232,7 @@ impl Process {
         self.ledger.reserved_link_dirs
     }
 
+    /// Follows each spec of the inbox that the ledger admits.
     fn accept_specs(&mut self, env: &mut Environment<'_>) {
         while let Some(spec) = self.inbox.pop_front() {
             match self.ledger.admits(&spec) {
@@ -244,10 +253,10 @@ impl Process {
             .clients
             .as_mut()
             .map(|clients| clients.measure(now, &machine.loaded, spec));
-        if !self.is_status_stale
+        let is_unchanged = !self.is_status_stale
             && traffic.is_none()
-            && self.last_observation.as_ref() == Some(observed)
-        {
+            && self.last_observation.as_ref() == Some(observed);
+        if is_unchanged {
             return;
         }
 
@@ -294,7 +303,7 @@ impl Process {
             tainted: ledger.tainted.clone(),
             last_reload: ledger.last_reload,
             policy: AgentPolicy {
-                reload_interval_ms: 300,
+                reload_interval_ms: RELOAD_INTERVAL_MS,
                 drains: machine.drains,
                 ..AgentPolicy::default()
             },
@@ -349,27 +358,21 @@ impl Process {
                     );
                 }
             }
-            Action::Enact {
-                plugins,
-                mut wanted,
-            } => {
-                if !wanted
+            Action::Enact { plugins, wanted } => {
+                let has_all_files = wanted
                     .listed
                     .iter()
-                    .all(|(name, release)| machine.has_files(name, release))
-                {
+                    .all(|(name, release)| machine.has_files(name, release));
+                if !has_all_files {
                     return self.give_up(&plugins, Code::FILES_CHANGED);
                 }
-                wanted.link_dir = self.find_or_create_link_dir(&wanted, observed, machine);
-                self.ledger.managed.extend(plugins.keys().cloned());
-                self.ledger.last_reload = Some(env.now);
-                let should_fail = should_fail && env.rng.random_bool(FAILED_PROOF_CHANCE);
-                self.change = Some(Change {
+                let change = Change {
                     plugins,
                     wanted,
                     next_step: ChangeStep::Write,
-                    should_fail,
-                });
+                    should_fail: should_fail && env.rng.random_bool(FAILED_PROOF_CHANCE),
+                };
+                self.begin_change(change, observed, machine, env.now);
             }
             Action::Arrange {
                 plugin,
@@ -385,20 +388,8 @@ impl Process {
             Action::Arrange {
                 plugin,
                 grant,
-                mut wanted,
-            } => {
-                wanted.link_dir = machine.create_link_dir(self.reserve_link_dir_number(), &wanted);
-                machine.conf.edit(&wanted);
-                // A real start prepares by itself.
-                machine.prepared = machine.conf.clone();
-                let ledger = &mut self.ledger;
-                ledger
-                    .next_start
-                    .record_arranged(&plugin, grant, &wanted, &mut ledger.attempts);
-                ledger.managed.insert(plugin);
-                ledger.proven = wanted;
-                ledger.rollback_due = false;
-            }
+                wanted,
+            } => self.arrange_next_start(plugin, grant, wanted, machine),
             Action::Confirm => self.ledger.next_start.confirm(),
             Action::RollBack => {
                 self.change = Some(Change {
@@ -421,6 +412,42 @@ impl Process {
             Action::Undrain => self.ledger.traffic = DrainState::In,
             Action::DeleteIdleLinkDirs => machine.delete_idle_link_dirs(&self.ledger.proven),
         }
+    }
+
+    /// Gives the change its link directory. The following steps of the agent carry it out.
+    fn begin_change(
+        &mut self,
+        mut change: Change,
+        observed: &NodeObservation,
+        machine: &mut Machine,
+        now: Timestamp,
+    ) {
+        change.wanted.link_dir = self.find_or_create_link_dir(&change.wanted, observed, machine);
+        self.ledger.managed.extend(change.plugins.keys().cloned());
+        self.ledger.last_reload = Some(now);
+        self.change = Some(change);
+    }
+
+    /// Writes the configuration that Kong loads at its next start, without a reload.
+    fn arrange_next_start(
+        &mut self,
+        plugin: PluginName,
+        grant: Grant,
+        mut wanted: WantedPlugins,
+        machine: &mut Machine,
+    ) {
+        wanted.link_dir = machine.create_link_dir(self.reserve_link_dir_number(), &wanted);
+        machine.conf.edit(&wanted);
+        // A real start prepares by itself.
+        machine.prepared = machine.conf.clone();
+
+        let ledger = &mut self.ledger;
+        ledger
+            .next_start
+            .record_arranged(&plugin, grant, &wanted, &mut ledger.attempts);
+        ledger.managed.insert(plugin);
+        ledger.proven = wanted;
+        ledger.rollback_due = false;
     }
 
     fn find_or_create_link_dir(

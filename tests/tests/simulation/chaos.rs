@@ -10,8 +10,34 @@ use rand::RngExt as _;
 
 use super::agent::plugins_in_use;
 use super::invariants::Violation;
-use super::requests::{PLUGINS, digest, plugin};
+use super::requests::{PLUGINS, VERSIONS, digest, plugin};
 use super::world::{MAX_NODES, MEMBERS, World};
+
+/// The time between two events is usually below this limit.
+const MAX_TICK_MS: u64 = 120;
+/// Now and then, a long pause passes instead.
+const PAUSE_CHANCE: f64 = 0.02;
+const PAUSE_MS: u64 = 3_000;
+/// How far a member's clock can jump ahead.
+const MAX_CLOCK_JUMP_MS: u64 = 40_000;
+/// How many steps an agent takes, or how many messages of a stream arrive, in one event.
+const BURST_LENGTH: std::ops::Range<i32> = 1..4;
+
+// What users do.
+const CONFIG_CHANGE_CHANCE: f64 = 0.03;
+const CHANGE_THROUGH_KCTL_CHANCE: f64 = 0.6;
+const ABORT_CHANCE: f64 = 0.3;
+const LATE_ABORT_CHANCE: f64 = 0.9;
+const ENTITY_OF_REMOVAL_CHANCE: f64 = 0.8;
+const KEEP_ROUTE_CHANCE: f64 = 0.5;
+
+// What the network and the nodes do.
+const CONNECT_TO_LEADER_CHANCE: f64 = 0.6;
+const COMMIT_IN_ORDER_CHANCE: f64 = 0.8;
+const DELIVER_IN_ORDER_CHANCE: f64 = 0.7;
+const DUPLICATE_SPEC_CHANCE: f64 = 0.1;
+const LOSE_MESSAGES_CHANCE: f64 = 0.5;
+const BREAK_RELEASE_CHANCE: f64 = 0.3;
 
 /// Faults that must happen in a large number of schedules; otherwise the test proves nothing.
 pub const REQUIRED_FAULTS: [&str; 53] = [
@@ -87,12 +113,13 @@ impl World {
     /// Advances the clock, and lets one random thing happen.
     pub fn random_event(&mut self) -> Result<(), Violation> {
         self.events += 1;
-        let ms = if self.rng.random_bool(0.02) {
-            3_000
+        let ms = if self.rng.random_bool(PAUSE_CHANCE) {
+            PAUSE_MS
         } else {
-            self.rng.random_range(0..120)
+            self.rng.random_range(0..MAX_TICK_MS)
         };
         self.now = self.now.plus_ms(ms);
+
         if self.pods.are_enabled() && self.churn_pods()? {
             return Ok(());
         }
@@ -100,9 +127,9 @@ impl World {
             // The last nodes left because of a decision that was made when there were more.
             self.join();
         }
-        if self.configures && self.config_rng.random_bool(0.03) {
+        if self.configures && self.config_rng.random_bool(CONFIG_CHANGE_CHANCE) {
             let member = self.leader;
-            if self.config_rng.random_bool(0.6) {
+            if self.config_rng.random_bool(CHANGE_THROUGH_KCTL_CHANCE) {
                 self.change_config(member)
             } else {
                 self.change_config_by_hand()
@@ -139,7 +166,7 @@ impl World {
     fn run_random_agent(&mut self) -> Result<(), Violation> {
         let id = self.random_node();
         if self.nodes[&id].session.is_none() {
-            let member = if self.rng.random_bool(0.6) {
+            let member = if self.rng.random_bool(CONNECT_TO_LEADER_CHANCE) {
                 self.leader
             } else {
                 self.random_member()
@@ -148,7 +175,7 @@ impl World {
                 self.connect(&id, member);
             }
         }
-        for _ in 0..self.rng.random_range(1..4) {
+        for _ in 0..self.rng.random_range(BURST_LENGTH) {
             if !self.step_agent(&id)? {
                 break;
             }
@@ -158,7 +185,7 @@ impl World {
 
     /// Commits a proposal, usually the oldest.
     fn commit_random_proposal(&mut self) -> Result<(), Violation> {
-        let index = if self.rng.random_bool(0.8) {
+        let index = if self.rng.random_bool(COMMIT_IN_ORDER_CHANCE) {
             0
         } else {
             self.rng.random_range(0..self.proposals.len())
@@ -168,12 +195,16 @@ impl World {
 
     fn request_or_abort(&mut self) {
         let member = self.random_acting_leader();
-        // Abort most often when it is too late.
+        // Abort most often when it is too late, because the cluster must then refuse.
         let is_too_late = self
             .cluster
             .live_operations()
             .any(Operation::is_past_point_of_no_return);
-        let abort_chance = if is_too_late { 0.9 } else { 0.3 };
+        let abort_chance = if is_too_late {
+            LATE_ABORT_CHANCE
+        } else {
+            ABORT_CHANCE
+        };
         if self.rng.random_bool(abort_chance) && self.abort(member) {
             return;
         }
@@ -219,7 +250,7 @@ impl World {
             .collect();
         if !ready.is_empty() {
             let session = ready[self.rng.random_range(0..ready.len())];
-            for _ in 0..self.rng.random_range(1..4) {
+            for _ in 0..self.rng.random_range(BURST_LENGTH) {
                 self.deliver_to_member(session);
             }
         }
@@ -230,7 +261,7 @@ impl World {
             return;
         }
         let random_index = self.rng.random_range(0..self.to_agents.len());
-        let index = if self.rng.random_bool(0.7) {
+        let index = if self.rng.random_bool(DELIVER_IN_ORDER_CHANCE) {
             0
         } else {
             random_index
@@ -247,7 +278,7 @@ impl World {
         if index > 0 {
             self.count("spec reordered");
         }
-        if self.rng.random_bool(0.1) {
+        if self.rng.random_bool(DUPLICATE_SPEC_CHANCE) {
             self.count("spec duplicated");
             self.deliver_copy_of_spec(index);
         } else {
@@ -255,6 +286,7 @@ impl World {
         }
     }
 
+    /// Draws one fault, or the end of one. An arm with two numbers is twice as likely.
     fn inject_fault(&mut self) -> Result<(), Violation> {
         let id = self.random_node();
         match self.rng.random_range(0..17) {
@@ -288,16 +320,16 @@ impl World {
                 let member = self.random_member();
                 self.count("clock jumped");
                 self.checker.churn.suspend_lease_check(self.now);
-                self.members[member].ahead_ms = self.rng.random_range(0..40_000);
+                self.members[member].ahead_ms = self.rng.random_range(0..MAX_CLOCK_JUMP_MS);
             }
             14 => self.stop_or_start_kong(&id),
             15 => {
                 self.start_stopped_kongs();
-                if self.rng.random_bool(0.3) {
+                if self.rng.random_bool(BREAK_RELEASE_CHANCE) {
                     self.break_release(&id);
                 }
             }
-            16 if self.rng.random_bool(0.5) => {
+            16 if self.rng.random_bool(KEEP_ROUTE_CHANCE) => {
                 if let Some(first) = self.entities.keys().next().cloned() {
                     self.remove_by_hand(|id, _| *id == first);
                     self.count("removed by hand");
@@ -322,7 +354,7 @@ impl World {
         };
         self.count("stream cut");
         // Messages on the way can still arrive, or not.
-        if self.rng.random_bool(0.5) {
+        if self.rng.random_bool(LOSE_MESSAGES_CHANCE) {
             self.close_stream(session.id);
         } else {
             self.node_mut(id).session = None;
@@ -350,7 +382,7 @@ impl World {
     /// Makes a random release fail to load on this node.
     fn break_release(&mut self, id: &NodeId) {
         let name = plugin(self.rng.random_range(0..PLUGINS.len()));
-        let digest = digest(&name, self.rng.random_range(1..=3));
+        let digest = digest(&name, self.rng.random_range(VERSIONS));
         let node = self.node_mut(id);
 
         // A release that runs does not break by itself.
@@ -375,7 +407,7 @@ impl World {
             .map(|removal| removal.plugin.clone());
         let random_plugin = plugin(self.rng.random_range(0..PLUGINS.len()));
         let name = match being_removed {
-            Some(name) if self.rng.random_bool(0.8) => name,
+            Some(name) if self.rng.random_bool(ENTITY_OF_REMOVAL_CHANCE) => name,
             _ => random_plugin,
         };
 
@@ -393,6 +425,7 @@ impl World {
         }
     }
 
+    /// Drops a proposal, and releases the planner or the stream that waits for it.
     pub fn lose_proposal(&mut self, index: usize) {
         let proposal = self.proposals.remove(index);
         let member = &mut self.members[proposal.from];

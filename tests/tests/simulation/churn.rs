@@ -1,6 +1,9 @@
 //! Checks the invariants of ephemeral nodes. The checks keep their own record of accepted commands,
 //! and do not trust what operations remember.
 //!
+//! An ephemeral node (a *pod*) *arrives* when it joins, and sends a *goodbye* when it ends. It is
+//! *silent* while the leader does not hear from it. A *start* is one run of its agent.
+//!
 //! - **Proof** No wave of an install passes unless a node that is still there has proved the
 //!   release. While nodes wait in later waves, that node belongs to the wave itself.
 //! - **Named** An operation that succeeds names every silent node that it has not reached.
@@ -162,16 +165,13 @@ impl ChurnChecker {
             .iter()
             .filter(|(_, record)| record.silent_since().is_none());
         let mut proofs = present_nodes.flat_map(|(node, _)| self.proven_steps(node, operation));
-        require(
-            "Proof",
-            proofs.any(|step| step == from || !others_wait),
-            || {
-                format!(
-                    "wave {} of {} passed, but no node that proved the release is left",
-                    wave.wave, operation.id
-                )
-            },
-        )
+        let is_proven = proofs.any(|step| step == from || !others_wait);
+        require("Proof", is_proven, || {
+            format!(
+                "wave {} of {} passed, but no node that proved the release is left",
+                wave.wave, operation.id
+            )
+        })
     }
 
     /// Checks the invariant "Named" for an operation that has succeeded.
@@ -183,6 +183,7 @@ impl ChurnChecker {
                 .iter()
                 .flat_map(|churn| churn.absent.clone()),
         );
+
         let silent = snapshot
             .cluster
             .nodes

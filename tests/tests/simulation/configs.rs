@@ -1,45 +1,33 @@
 //! Simulates the plugin configurations that kctl manages.
 //!
-//! A user's change makes a new *revision*, which names a complete *set* of configurations. One
-//! agent brings it into Kong in *rounds*: it compares, lets the leader confirm its grant, makes one
-//! write in each step, and reports. Meanwhile, other people change Kong directly. The invariants
-//! are:
+//! A user's change makes a new *revision*, which names a complete *set* of configurations. The
+//! leader gives one agent a *grant* to write it into Kong ([`agent`]). Meanwhile, other people
+//! change Kong directly ([`users`]). That is *drift*, which a group may choose to *heal*.
+//!
+//! This file keeps the sets and Kong's values, and checks these invariants:
 //!
 //! - **C1** A node does not write for an older grant after another node has written for a newer
 //!   one.
 //! - **C2** What others change stays, unless the group heals it or a later revision changes it too.
 //! - **C3** A revision counts as applied only when Kong has it.
 
+mod agent;
+mod users;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_control_plane::state::configs::{
-    ConfigRevision, Configs, is_suspended, suspended_plugins,
-};
-use kctl_control_plane::state::maintenance::GroupChange;
-use kctl_control_plane::state::operation::RequestKey;
+use kctl_control_plane::state::configs::{Configs, suspended_plugins};
 use kctl_control_plane::state::{ClusterState, Command};
-use kctl_node_agent::entities::configs::{
-    FinishedTask, may_write, must_confirm_task, remaining_task,
-};
-use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask};
+use kctl_shared::configs::ConfigTask;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Failure, Grant, Stage};
-use kctl_shared::time::Timestamp;
-use rand::RngExt as _;
+use kctl_shared::spec::Grant;
 
-use super::agent::{Environment, Process};
-use super::applier::SCAN_EVERY_MS;
 use super::control::group;
 use super::invariants::{CheckResult, require};
-use super::machine::Machine;
-use super::requests::{PLUGINS, plugin};
 use super::world::World;
 
-/// Different configurations of one plugin.
-const CONFIGS_PER_PLUGIN: u32 = 2;
-const TRY_REFUSED_EVERY_MS: u64 = 60_000;
+pub use agent::ConfigWork;
 
 /// The sets of all revisions, the values in Kong, and the history that the invariants need.
 #[derive(Debug, Default)]
@@ -49,9 +37,9 @@ pub struct ConfigStore {
     values: BTreeMap<String, u64>,
     /// The newest write: its grant and its node.
     last_write: Option<(Grant, NodeId)>,
-    /// What others changed since the newest revision was set.
+    /// The entities that others changed since the newest revision was set.
     drift_since_set: BTreeSet<String>,
-    /// What others changed after a revision was applied, with its number.
+    /// The entities that others changed after a revision was applied, with that revision's number.
     drift_since_applied: BTreeMap<String, u32>,
 }
 
@@ -79,36 +67,9 @@ struct ConfigSet {
 #[derive(Debug)]
 pub struct Write {
     id: String,
-    /// `None`: it is deleted.
+    /// `None` if the agent deleted the entity.
     new_config: Option<Config>,
     task: ConfigTask,
-}
-
-/// An agent's work on configurations.
-#[derive(Debug, Default)]
-pub struct ConfigWork {
-    pub report: Option<ConfigReport>,
-    round: Option<Round>,
-    compared_at: Timestamp,
-    refused_at: Timestamp,
-    /// The task for which the agent found that Kong has the revision.
-    done: Option<FinishedTask>,
-}
-
-/// The writes that follow from one comparison.
-#[derive(Debug)]
-struct Round {
-    task: ConfigTask,
-    /// The Kong that answered the comparison. A restart of Kong closes the round's connections.
-    pid: u32,
-    /// End of the lease at the last write.
-    lease_end: Timestamp,
-    /// The number of writes that the comparison found necessary.
-    write_count: u32,
-    pending_writes: Vec<Difference>,
-    refused: BTreeMap<String, Failure>,
-    /// Whether the leader has confirmed that the task's grant is current.
-    confirmed: bool,
 }
 
 impl ConfigStore {
@@ -121,7 +82,7 @@ impl ConfigStore {
         entities.get(id) == Some(&config.plugin) && self.values.get(id) == Some(&config.value)
     }
 
-    /// How Kong differs from the set, except for some plugins.
+    /// The writes that would make Kong match the set. Plugins in `except` are left alone.
     fn differences(
         &self,
         entities: &BTreeMap<String, PluginName>,
@@ -145,7 +106,7 @@ impl ConfigStore {
         differences
     }
 
-    /// Checks a write of an agent.
+    /// Checks a write of an agent: its grant is not outdated (C1), and it keeps drift (C2).
     pub fn check_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
         let Write {
             id,
@@ -160,6 +121,7 @@ impl ConfigStore {
                 )
             })?;
         }
+
         let overwrites_drift = self
             .drift_since_applied
             .get(id)
@@ -170,6 +132,7 @@ impl ConfigStore {
                 task.revision
             )
         })?;
+
         let set = &self.sets[&task.set];
         require("C2", task.heal || set.changed.contains(id), || {
             format!(
@@ -177,12 +140,13 @@ impl ConfigStore {
                 task.revision
             )
         })?;
+
         self.drift_since_applied.remove(id);
         self.last_write = Some((task.grant, node.clone()));
         Ok(())
     }
 
-    /// Checks a command that was accepted.
+    /// Checks an accepted command: Kong must have a revision that is concluded as applied (C3).
     pub fn check_command(
         &mut self,
         command: &Command,
@@ -198,6 +162,8 @@ impl ConfigStore {
                 };
                 let set = &self.sets[&newest.set];
                 let except = suspended_plugins(cluster, record);
+                // Kong may lack a configuration that it refused, that others changed since, or
+                // whose plugin is being installed or removed.
                 let is_excused = |id: &String, plugin: &PluginName| {
                     refused.contains_key(id)
                         || self.drift_since_set.contains(id)
@@ -235,268 +201,7 @@ impl ConfigStore {
     }
 }
 
-impl Process {
-    /// Compares, or makes one write. Returns whether it did anything.
-    pub fn config_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
-        let Some(mut round) = self.configs.round.take() else {
-            return self.compare(machine, env);
-        };
-        // A lease that ran out since the last write does not count, even if it was renewed.
-        let is_leased = env.now < round.lease_end && self.has_lease(env.now);
-        if !is_leased || !machine.is_up || machine.pid != round.pid {
-            return self.report_waiting(&round.task, Code::LEASE_LOST);
-        }
-        round.lease_end = self.lease_until;
-
-        if round.task.held || round.pending_writes.is_empty() {
-            self.finish_round(round);
-            return true;
-        }
-        if !round.confirmed && must_confirm_task(true) {
-            if env.config_grant != Some(round.task.grant) {
-                return self.report_waiting(&round.task, Code::STALE_GRANT);
-            }
-            round.confirmed = true;
-        } else {
-            self.write_next(&mut round, machine, env);
-        }
-        self.configs.round = Some(round);
-        true
-    }
-
-    fn write_next(&mut self, round: &mut Round, machine: &Machine, env: &mut Environment<'_>) {
-        let Some((id, new_config)) = round.pending_writes.pop() else {
-            return;
-        };
-        match &new_config {
-            Some(config) if !machine.loaded.contains_key(&config.plugin) => {
-                round
-                    .refused
-                    .insert(id, Failure::new(Code::ENTITY_REFUSED, "not enabled"));
-                self.configs.refused_at = env.now;
-                return;
-            }
-            Some(config) => {
-                env.entities.insert(id.clone(), config.plugin.clone());
-                env.config_store.values.insert(id.clone(), config.value);
-            }
-            None => {
-                env.entities.remove(&id);
-            }
-        }
-        env.writes.push(Write {
-            id,
-            new_config,
-            task: round.task.clone(),
-        });
-    }
-
-    /// Reports a round. The task is done only after a round that had nothing to write.
-    fn finish_round(&mut self, round: Round) {
-        let mut report = self.report_on(&round.task);
-        report.pending = round.write_count;
-        report.refused = round.refused;
-        report.waiting = None;
-        report.except.clone_from(&round.task.except);
-        report.scans += 1;
-        if report.pending == 0 {
-            self.configs.done = Some(FinishedTask {
-                task: round.task,
-                refused: report.refused.clone(),
-            });
-        }
-        self.configs.report = Some(report);
-    }
-
-    /// Compares Kong with the task's set and begins a round, if that is due.
-    fn compare(&mut self, machine: &Machine, env: &Environment<'_>) -> bool {
-        let Some(task) = self
-            .ledger
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.configs.clone())
-        else {
-            return self.configs.report.take().is_some();
-        };
-        let report = self.report_on(&task);
-        if env.now.since(self.configs.compared_at) < SCAN_EVERY_MS
-            && report.scans > 0
-            && report.pending == 0
-        {
-            return false;
-        }
-        if !machine.is_up || !machine.has_admin_api || !self.has_lease(env.now) {
-            return self.report_waiting(&task, Code::LEASE_LOST);
-        }
-
-        self.configs.compared_at = env.now;
-        let set = &env.config_store.sets[&task.set];
-        let mut pending_writes = env
-            .config_store
-            .differences(env.entities, set, &task.except);
-        let remaining_task = remaining_task(&task, self.configs.done.as_ref());
-        pending_writes.retain(|(id, _)| {
-            may_write(&remaining_task, &set.changed, id) || remaining_task.refused.contains_key(id)
-        });
-
-        // Rejected configurations are tried again now and then.
-        let is_retry_due = env.now.since(self.configs.refused_at) >= TRY_REFUSED_EVERY_MS;
-        let mut refused = BTreeMap::new();
-        for (id, _) in &pending_writes {
-            let recent_failure = if is_retry_due {
-                None
-            } else {
-                report.refused.get(id)
-            };
-            if let Some(failure) = recent_failure.or(remaining_task.refused.get(id)) {
-                refused.insert(id.clone(), failure.clone());
-            }
-        }
-        pending_writes.retain(|(id, _)| !refused.contains_key(id));
-
-        self.configs.round = Some(Round {
-            task,
-            pid: machine.pid,
-            lease_end: self.lease_until,
-            write_count: u32::try_from(pending_writes.len()).unwrap(),
-            pending_writes,
-            refused,
-            confirmed: false,
-        });
-        true
-    }
-
-    /// The current report if it is about this task, or else an empty one.
-    fn report_on(&self, task: &ConfigTask) -> ConfigReport {
-        let known = self
-            .configs
-            .report
-            .clone()
-            .filter(|report| report.grant == task.grant);
-        known.unwrap_or_else(|| ConfigReport::for_task(task))
-    }
-
-    /// Reports why the work cannot continue. Returns whether that changed the report.
-    fn report_waiting(&mut self, task: &ConfigTask, code: Code) -> bool {
-        let mut report = self.report_on(task);
-        report.waiting = Some(Failure::new(code, "made up"));
-        let changed = self.configs.report.as_ref() != Some(&report);
-        self.configs.report = Some(report);
-        changed
-    }
-}
-
 impl World {
-    /// A person changes or deletes one configuration, or how drift is treated.
-    pub fn change_config(&mut self, member: usize) {
-        let serial = self.next_serial();
-        let name = plugin(self.config_rng.random_range(0..PLUGINS.len()));
-        let state = &self.members[member].state;
-        let Some(record) = state.groups.get(&group()) else {
-            return;
-        };
-        if self.config_rng.random_bool(0.1) {
-            let change = GroupChange::HealConfigs(!record.configs.heal);
-            return self.change_group(member, "drift treated in another way", change);
-        }
-        // Like the API, accept a configuration only if every node runs its plugin.
-        if !self.is_enabled_everywhere(member, &name)
-            || !record.plugins.contains_key(&name)
-            || is_suspended(state, record, name.as_str())
-        {
-            return;
-        }
-
-        let newest = record.configs.newest();
-        let mut set = newest
-            .map(|r| self.config_store.sets[&r.set].clone())
-            .unwrap_or_default();
-        if newest.is_some_and(|r| r.applied.is_some()) {
-            set.changed.clear();
-        }
-        let id = format!(
-            "{name}-{}",
-            self.config_rng.random_range(0..CONFIGS_PER_PLUGIN)
-        );
-        if self.config_rng.random_bool(0.7) {
-            set.entries.insert(
-                id.clone(),
-                Config {
-                    plugin: name,
-                    value: serial,
-                },
-            );
-        } else {
-            set.entries.remove(&id);
-        }
-        set.changed.insert(id.clone());
-        set.owned.insert(id);
-
-        let revision = ConfigRevision {
-            number: newest.map_or(0, |r| r.number) + 1,
-            set: Digest::of(&serial.to_be_bytes()),
-            count: u32::try_from(set.entries.len()).unwrap(),
-            plugins: set
-                .entries
-                .values()
-                .map(|config| config.plugin.to_string())
-                .collect(),
-            summary: String::new(),
-            undo_to: None,
-            request: RequestKey {
-                id: format!("configs-{serial}"),
-                body: "b".into(),
-            },
-            reason: String::new(),
-            at: self.now,
-            applied: None,
-            watch: None,
-        };
-        self.config_store.sets.insert(revision.set, set);
-        self.count("configurations set");
-        self.propose(
-            member,
-            vec![Command::SetConfigs {
-                group: group(),
-                revision: Box::new(revision),
-            }],
-            None,
-        );
-    }
-
-    fn is_enabled_everywhere(&self, member: usize, plugin: &PluginName) -> bool {
-        let member = &self.members[member];
-        member.inventory.with_fleet(|fleet| {
-            member.state.staying_nodes_of(&group()).all(|(node, _)| {
-                let status = fleet
-                    .status(node)
-                    .and_then(|status| status.plugins.get(plugin));
-                status.is_some_and(|status| status.stage == Stage::Enabled)
-            })
-        })
-    }
-
-    /// A person changes a managed configuration directly in Kong.
-    pub fn change_config_by_hand(&mut self) {
-        let ids: Vec<String> = self
-            .config_store
-            .values
-            .keys()
-            .filter(|id| self.entities.contains_key(*id))
-            .cloned()
-            .collect();
-        if ids.is_empty() {
-            return;
-        }
-        let id = ids[self.config_rng.random_range(0..ids.len())].clone();
-        let serial = self.next_serial();
-        self.count("configuration changed by others");
-        self.add_trace(|| format!("{id} changed by others"));
-        self.config_store
-            .note_drift(&id, self.cluster.groups.get(&group()).map(|g| &g.configs));
-        self.config_store.values.insert(id, serial);
-    }
-
     /// Describes how the configurations in Kong still differ from the newest revision, if they do.
     pub fn config_mismatch(&self) -> Option<String> {
         let record = self.cluster.groups.get(&group())?;
@@ -514,6 +219,7 @@ impl World {
                 newest.number
             ));
         }
+        // Once the revision is applied, drift may stay unless the group heals it.
         if !record.configs.heal {
             return None;
         }

@@ -98,6 +98,7 @@ pub struct Proposal {
     pub waiting_report: Option<StatusReport>,
 }
 
+/// A committed entry of the log.
 pub struct Entry {
     pub at: Timestamp,
     pub commands: Vec<Command>,
@@ -136,11 +137,13 @@ impl Member {
             self.applied += 1;
             self.has_unsent_specs = true;
             for (stamp, command) in stamp_commands(entry, self.applied as u64) {
+                // A rejected command changes nothing. `World::commit` has checked that already.
                 let _refused = apply(&mut self.state, stamp, command);
             }
         }
     }
 
+    /// Becomes the leader, which starts without sessions and reports.
     pub fn lead(&mut self, now: Timestamp) {
         self.leads = true;
         self.deposed_at = None;
@@ -174,6 +177,7 @@ impl Member {
             .flatten()
             .map(|w| w.reason.to_string())
             .collect();
+
         for command in &plan.commands {
             let Command::Settle { verdicts, .. } = command else {
                 continue;

@@ -6,7 +6,9 @@
 //! - I7: steps begin in order, and a barrier passes only if its condition is true on the nodes.
 //! - I8 and I15: an agent's spec and its registered start never go back.
 //! - I9: an abort re-creates the entities.
-//! - A removal's Admin API fence, unload barrier and purge barrier.
+//! - The *Admin API fence*: no entity exists once the nodes with an Admin API have dropped a plugin.
+//! - The *unload barrier*: no entity and no old worker is left before files are deleted.
+//! - The *purge barrier*: no node has anything of the plugin when its removal succeeds.
 //!
 //! [`agent_events`] checks what agents do. `node_lifecycle.rs` has the invariants of nodes that are
 //! held, leave or return, and `churn.rs` those of ephemeral nodes.
@@ -207,20 +209,11 @@ impl Checker {
             Command::AdvanceCursor {
                 operation, from, ..
             } => self.check_barrier(&operations[operation], *from, snapshot)?,
-            Command::Intervene { operation, .. } => {
-                let operation = &operations[operation];
-                let is_too_late =
-                    is_aborted_removal(operation) && operation.is_past_point_of_no_return();
-                require(UNLOAD_BARRIER, !is_too_late, || {
-                    format!(
-                        "{} rolls back although files are being deleted",
-                        operation.id
-                    )
-                })?;
-            }
+            Command::Intervene { operation, .. } => check_abort_is_in_time(&operations[operation])?,
             Command::ConcludeAttach {
                 operation, refused, ..
             } => {
+                // Every recorded entity must be back, unless Kong refused it or a user deleted it.
                 let operation = &operations[operation];
                 let lost = operation
                     .entities
@@ -280,6 +273,7 @@ impl Checker {
         plugin: &PluginName,
         snapshot: &Snapshot<'_>,
     ) -> CheckResult {
+        // `None` (never) sorts before every time.
         let has_fresh_scan = self.last_admin_drop.get(plugin) <= self.last_empty_scan.get(plugin);
         require(barrier, has_fresh_scan, || {
             format!("no scan since the last Admin API dropped {plugin}")
@@ -297,6 +291,16 @@ impl Checker {
 
 fn is_aborted_removal(operation: &Operation) -> bool {
     operation.kind == OperationKind::Remove && operation.phase == Phase::RollingBack
+}
+
+fn check_abort_is_in_time(operation: &Operation) -> CheckResult {
+    let is_too_late = is_aborted_removal(operation) && operation.is_past_point_of_no_return();
+    require(UNLOAD_BARRIER, !is_too_late, || {
+        format!(
+            "{} rolls back although files are being deleted",
+            operation.id
+        )
+    })
 }
 
 /// Checks that it is this step's turn.

@@ -59,7 +59,7 @@ const MAX_FAILURES: usize = 10;
 /// A long run prints its progress after every so many schedules.
 const PROGRESS_INTERVAL: usize = 50_000;
 /// One seed in so many ends with changes under traffic.
-const WITH_TRAFFIC: u64 = 16;
+const TRAFFIC_SEED_INTERVAL: u64 = 16;
 /// Number of events with faults, before the faults stop.
 const CHAOS_EVENTS: std::ops::Range<u64> = 250..700;
 /// With at least so many schedules, every kind of fault must have happened.
@@ -102,6 +102,7 @@ impl Totals {
     }
 }
 
+/// Runs the schedule of one seed. A panic counts as a violation.
 fn run(seed: u64, tracing: Tracing) -> Run {
     let mut world = match World::new(seed, tracing) {
         Ok(world) => world,
@@ -118,6 +119,7 @@ fn run(seed: u64, tracing: Tracing) -> Run {
     let violation = outcome
         .unwrap_or_else(|payload| Err(Violation::new("goes on", panic_message(&*payload))))
         .err();
+
     for operation in world.cluster.operations.values() {
         for label in outcome_labels(operation) {
             *world.counts.entry(label).or_default() += 1;
@@ -180,7 +182,7 @@ fn play_schedule(world: &mut World, seed: u64) -> Result<(), Violation> {
     }
     world.recover()?;
     world.check_still_works()?;
-    if seed % WITH_TRAFFIC == 1 {
+    if seed % TRAFFIC_SEED_INTERVAL == 1 {
         world.change_under_traffic()
     } else {
         Ok(())
@@ -248,6 +250,7 @@ fn run_all(seeds: &[u64], started_at: Instant) -> Totals {
             let mut totals = totals.lock().unwrap();
             totals.add(seed, run);
             if totals.failures.len() >= MAX_FAILURES {
+                // Leave no seed for any thread.
                 next.store(seeds.len(), Ordering::Relaxed);
             }
         }

@@ -20,13 +20,20 @@ use super::world::{Image, World};
 
 /// So many nodes always stay, so that operations have something to work on.
 const MIN_NODES: usize = 2;
+/// The share of held nodes that are also taken out of their load balancer.
+const DRAIN_CHANCE: f64 = 0.5;
+/// The chance that a hold stops the group; otherwise a closed maintenance window does.
+const GROUP_HOLD_CHANCE: f64 = 0.7;
+const MISTAKEN_ATTESTATION_CHANCE: f64 = 0.3;
+/// The chance that a decommissioned machine is off when the cluster forgets it.
+const SWITCHED_OFF_CHANCE: f64 = 0.6;
 
 impl World {
     /// Gives a random command for a node or the group, or changes a machine.
     pub fn random_maintenance(&mut self, member: usize) -> Result<(), Violation> {
         let id = self.random_node();
-        // Only few restored machines reveal this bug, so the search for it makes and restores
-        // images all the time.
+        // Each number stands for an arm below. Only few restored machines reveal the planted bug
+        // `OldStateAccepted`, so the search for it only takes (11) and restores (12) images.
         let choices = if Mutant::OldStateAccepted.is_planted() {
             11..13
         } else {
@@ -34,12 +41,12 @@ impl World {
         };
         match self.rng.random_range(choices) {
             0 => {
-                let drain = self.rng.random_bool(0.5);
+                let drain = self.rng.random_bool(DRAIN_CHANCE);
                 self.change_node(member, &id, "node held", NodeChange::Hold { drain });
             }
             1..4 => self.release_holds(member),
             4 => {
-                if self.rng.random_bool(0.7) {
+                if self.rng.random_bool(GROUP_HOLD_CHANCE) {
                     self.change_group(member, "group held", GroupChange::Hold);
                 } else {
                     // A window of one minute a week is practically always closed.
@@ -192,7 +199,7 @@ impl World {
             .disconnected_nodes(member)
             .find(|id| self.can_spare(id));
         if let Some(id) = unreachable.cloned()
-            && self.rng.random_bool(0.3)
+            && self.rng.random_bool(MISTAKEN_ATTESTATION_CHANCE)
         {
             self.change_node(
                 member,
@@ -219,6 +226,7 @@ impl World {
         let connected = inventory.is_connected(&id);
         // An agent that no longer exists does not wait for approval.
         inventory.clear_rejection(&id);
+
         // A pod needs no approval, unless a person decommissioned it.
         let needs_approval = !is_pod(&id) || self.members[member].state.gone.contains_key(&id);
         let is_waiting = needs_approval
@@ -345,7 +353,7 @@ impl World {
             NodeChange::Forget { .. } => {
                 self.count("emptied and forgotten");
                 // Most machines are switched off by then, but some keep running.
-                if self.nodes.contains_key(node) && self.rng.random_bool(0.6) {
+                if self.nodes.contains_key(node) && self.rng.random_bool(SWITCHED_OFF_CHANCE) {
                     self.cut_off(node);
                     self.nodes.remove(node);
                     if !is_pod(node) {

@@ -1,5 +1,8 @@
-//! Messages between agents and members. Within a stream they stay in order, but the stream can
-//! break anywhere. Across streams they can be late, repeated and reordered.
+//! Simulates the network between agents and the members of the control plane.
+//!
+//! An agent opens a *stream* with a hello, and then sends statuses and heartbeats. The member
+//! answers with specs and acknowledgements. Within a stream, messages stay in order, but the stream
+//! can break anywhere. Across streams they can be late, repeated and reordered.
 
 use std::collections::VecDeque;
 
@@ -221,6 +224,7 @@ impl World {
             return self.close_stream(sender.session);
         }
 
+        // An arm that accepts the agent returns. The others name the refusal for the statistics.
         let refusal = match member.arrival(sender, &report.status, fence.generation, self.now) {
             Some(Arrival::New(command)) => return self.register(to, *command, report),
             Some(Arrival::Clone(_)) => {
@@ -243,6 +247,7 @@ impl World {
         self.close_stream(sender.session);
     }
 
+    /// Hands a report to the member, which first registers the agent if that is needed.
     fn receive_report(&mut self, to: usize, report: StatusReport) {
         let sender = report.sender.clone();
         let member = &mut self.members[to];

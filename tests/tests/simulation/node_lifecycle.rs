@@ -141,6 +141,7 @@ impl LifecycleChecker {
         change: &NodeChange,
         snapshot: &Snapshot<'_>,
     ) -> CheckResult {
+        // The proof is a text for people, which says whether nothing is left on the node.
         let was_empty =
             matches!(change, NodeChange::Forget { proof, .. } if proof.starts_with("nothing"));
         if was_empty

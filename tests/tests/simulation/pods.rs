@@ -49,6 +49,21 @@ pub const REQUIRED_FAULTS: [&str; 19] = [
 
 /// Short, so that a schedule sees pods forgotten.
 const FORGET_AFTER_MS: u64 = 30_000;
+/// A pod that is cut off stays away for at least so long.
+const MIN_ABSENCE_MS: u64 = 10_000;
+
+// Chances in each event of a schedule.
+const NOTICE_DEAD_STREAMS_CHANCE: f64 = 0.05;
+const LATE_GOODBYE_CHANCE: f64 = 0.05;
+const SCALE_FROM_ZERO_CHANCE: f64 = 0.1;
+const POD_EVENT_CHANCE: f64 = 0.025;
+const FIRST_POD_CHANCE: f64 = 0.3;
+
+// Chances when a pod starts or ends.
+const REUSE_NAME_CHANCE: f64 = 0.5;
+const COPIED_DISK_CHANCE: f64 = 0.3;
+const CLOSE_STREAM_CHANCE: f64 = 0.7;
+const PROMPT_GOODBYE_CHANCE: f64 = 0.6;
 
 /// How a schedule uses pods, and the pods that are not running normally.
 #[derive(Debug, Default)]
@@ -132,22 +147,22 @@ impl Node {
 impl World {
     /// Lets pods come and go. Returns whether that was the whole event.
     pub fn churn_pods(&mut self) -> Result<bool, Violation> {
-        if self.rng.random_bool(0.05) {
+        if self.rng.random_bool(NOTICE_DEAD_STREAMS_CHANCE) {
             self.close_dead_streams();
         }
-        if self.rng.random_bool(0.05) {
+        if self.rng.random_bool(LATE_GOODBYE_CHANCE) {
             self.deliver_goodbye();
         }
         self.end_absences();
 
         if self.nodes.is_empty() {
             self.run_round()?;
-            if self.rng.random_bool(0.1) {
+            if self.rng.random_bool(SCALE_FROM_ZERO_CHANCE) {
                 self.join();
             }
         } else if self.rng.random_bool(self.pods.pace) {
             self.run_round()?;
-        } else if self.rng.random_bool(0.025) {
+        } else if self.rng.random_bool(POD_EVENT_CHANCE) {
             self.random_pod_event();
         } else {
             return Ok(false);
@@ -182,9 +197,9 @@ impl World {
     fn random_pod_event(&mut self) {
         let has_room = self.nodes.len() < MAX_NODES;
         let pods: Vec<_> = self.nodes.keys().filter(|id| is_pod(id)).cloned().collect();
-        // The first pod is most often the canary or the applier.
+        // Prefer the first pod, because it is most often the canary or the applier.
         let random_choice = pods.iter().choose(&mut self.rng);
-        let pod = if self.rng.random_bool(0.3) {
+        let pod = if self.rng.random_bool(FIRST_POD_CHANCE) {
             pods.first()
         } else {
             random_choice
@@ -222,7 +237,7 @@ impl World {
             .map(|(id, _)| id)
             .filter(|id| !self.nodes.contains_key(*id));
         match free_names.choose(&mut self.rng).cloned() {
-            Some(id) if self.rng.random_bool(0.5) => {
+            Some(id) if self.rng.random_bool(REUSE_NAME_CHANCE) => {
                 self.count("pod under a former name");
                 id
             }
@@ -241,7 +256,7 @@ impl World {
             .values()
             .chain(self.pods.ended.iter().map(|(_, node)| node));
         if let Some(other) = others.choose(&mut self.rng)
-            && self.rng.random_bool(0.3)
+            && self.rng.random_bool(COPIED_DISK_CHANCE)
         {
             ledger = other.agent.ledger.clone();
             machine.conf = other.machine.conf.clone();
@@ -298,6 +313,8 @@ impl World {
         let nonce = node.agent_start().nonce;
         let offered = boot_spec(state, &id, node.introduction());
         check_boot_spec(state, &id, node.introduction(), &offered);
+
+        // An installation that was decommissioned gets no new spec, and boots with its last one.
         let is_revoked = state.gone.get(&id).is_some_and(|gone| gone.nonce == nonce);
         let ledger = &mut node.agent.process.as_mut().unwrap().ledger;
         if !is_revoked && ledger.admits(&offered) == Ok(true) {
@@ -325,7 +342,7 @@ impl World {
         self.count(label);
         self.add_trace(|| format!("{id} ends"));
         if let Some(session) = node.session.take()
-            && self.rng.random_bool(0.7)
+            && self.rng.random_bool(CLOSE_STREAM_CHANCE)
         {
             self.close_stream(session.id);
         }
@@ -343,7 +360,7 @@ impl World {
                 node: id.clone(),
                 change,
             });
-            if self.rng.random_bool(0.6) {
+            if self.rng.random_bool(PROMPT_GOODBYE_CHANCE) {
                 self.deliver_goodbye();
             }
         }
@@ -361,6 +378,7 @@ impl World {
         self.start_pod(id.clone(), has_admin_api);
     }
 
+    /// Delivers the newest goodbye. Of ten, one is lost, and three arrive again later.
     fn deliver_goodbye(&mut self) {
         let Some(goodbye) = self.pods.goodbyes.pop() else {
             return;
@@ -382,7 +400,7 @@ impl World {
         if let Some(session) = self.nodes[id].session {
             self.close_stream(session.id);
         }
-        let ms = self.rng.random_range(10_000..2 * FORGET_AFTER_MS);
+        let ms = self.rng.random_range(MIN_ABSENCE_MS..2 * FORGET_AFTER_MS);
         self.pods.away.insert(id.clone(), self.now.plus_ms(ms));
     }
 
@@ -437,11 +455,11 @@ impl World {
 /// Checks that a new pod boots with the spec that its arrival would give it, although that is
 /// computed from an excerpt of the state.
 fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, offered: &NodeSpec) {
-    if state
+    let has_arrived = state
         .nodes
         .get(id)
-        .is_some_and(|known| known.nonce == agent.start.nonce && known.silent_since().is_none())
-    {
+        .is_some_and(|known| known.nonce == agent.start.nonce && known.silent_since().is_none());
+    if has_arrived {
         return;
     }
 

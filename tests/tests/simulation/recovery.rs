@@ -15,8 +15,8 @@ use super::control::group;
 use super::invariants::Violation;
 use super::world::World;
 
-/// More rounds than any recovery needs: pauses, retries, leases and grace periods are all below 40
-/// s.
+/// More rounds than any recovery needs: pauses, retries, leases and grace periods all last less
+/// than 40 seconds.
 const MAX_ROUNDS: usize = 1_200;
 /// Rounds between two times that the operator deletes entities which block progress.
 const CLEANUP_INTERVAL: usize = 100;
@@ -27,6 +27,9 @@ const AGENT_STEPS_PER_ROUND: usize = 16;
 const PLANS_PER_ROUND: usize = 8;
 /// A random request can be impossible, such as an install of the current release.
 const MAX_REQUEST_ATTEMPTS: usize = 100;
+/// The chance of an abort in each round, before and after a removal's point of no return.
+const ABORT_CHANCE: f64 = 0.01;
+const LATE_ABORT_CHANCE: f64 = 0.3;
 
 impl World {
     /// Ends all faults and waits for the cluster to converge. Users still abort removals meanwhile.
@@ -47,19 +50,25 @@ impl World {
     /// Runs until every operation has ended and every node matches its spec.
     pub fn converge(&mut self) -> Result<(), Violation> {
         for round in 1..=MAX_ROUNDS {
-            // Abort most often when it is too late.
+            // Abort most often when it is too late, because the cluster must then refuse.
             let is_too_late = self
                 .cluster
                 .live_operations()
                 .any(Operation::is_past_point_of_no_return);
-            let abort_chance = if is_too_late { 0.3 } else { 0.01 };
+            let abort_chance = if is_too_late {
+                LATE_ABORT_CHANCE
+            } else {
+                ABORT_CHANCE
+            };
             if self.users_abort && self.rng.random_bool(abort_chance) {
                 self.abort(self.leader);
             }
+
             let did_work = self.run_round()?;
             if !did_work && self.cluster.live_operations().next().is_none() && self.is_settled() {
                 return self.check_members_agree();
             }
+
             if round.is_multiple_of(OPERATOR_INTERVAL) {
                 self.act_as_operator();
             }
@@ -287,17 +296,16 @@ impl World {
             self.converge()?;
         }
         self.delete_entities_of_missing_plugins();
+
         let id = (0..MAX_REQUEST_ATTEMPTS).find_map(|_| self.request(self.leader));
         let Some(id) = id else {
             return Err(Violation::new("serves", "no request was possible".into()));
         };
         self.commit(0)?;
         self.converge()?;
-        let phase = self
-            .cluster
-            .operations
-            .get(&id)
-            .map(|operation| operation.phase);
+
+        let operation = self.cluster.operations.get(&id);
+        let phase = operation.map(|operation| operation.phase);
         if phase == Some(Phase::Succeeded) {
             return Ok(());
         }
@@ -305,10 +313,7 @@ impl World {
             "serves",
             format!(
                 "{id} ended as {phase:?}: {:?}",
-                self.cluster
-                    .operations
-                    .get(&id)
-                    .map(|operation| &operation.error)
+                operation.map(|operation| &operation.error)
             ),
         ))
     }

@@ -21,6 +21,8 @@ use kctl_shared::time::Timestamp;
 use super::control::group;
 
 pub const PLUGINS: [&str; 2] = ["alpha", "beta"];
+/// The major versions that random requests choose from.
+pub const VERSIONS: std::ops::RangeInclusive<u32> = 1..=3;
 
 pub fn plugin(n: usize) -> PluginName {
     PluginName::parse(PLUGINS[n]).unwrap()
@@ -106,11 +108,11 @@ pub fn undo(
     } else {
         history.iter().rev().nth(1)?
     };
-    if (target_entry.is_removal() && target_entry.number != newest.number)
-        || !state.releases.contains_key(&target_entry.release)
-    {
+    let is_earlier_removal = target_entry.is_removal() && target_entry.number != newest.number;
+    if is_earlier_removal || !state.releases.contains_key(&target_entry.release) {
         return None;
     }
+
     let mut operation = install_operation(state, plugin, target_entry.release, options)?;
     operation.undo_to = Some(target_entry.number);
     if let Some(removal) = last_removal_with_entities(record, plugin) {

@@ -126,7 +126,9 @@ impl Clients {
 }
 
 impl World {
+    /// Runs four watched operations in a row, and checks how each ends.
     pub fn change_under_traffic(&mut self) -> Result<(), Violation> {
+        // Telling an outage from a harmful change takes a second node to compare with.
         if self.pods.are_enabled() || self.nodes.len() < 2 {
             return Ok(());
         }
@@ -180,8 +182,8 @@ impl World {
         Ok(())
     }
 
-    /// The harmful release takes the last reload that the limit on old workers allows, and no old
-    /// worker ends.
+    /// Checks that a rollback ignores the limit on old workers. Websockets keep all old workers
+    /// alive, and the harmful release takes the last reload that the limit allows.
     fn roll_back_beside_websockets(&mut self) -> Result<(), Violation> {
         for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
             machine.has_websockets = true;

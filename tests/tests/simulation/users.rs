@@ -9,8 +9,13 @@ use kctl_shared::operation_id::OperationId;
 use rand::RngExt as _;
 
 use super::control::group;
-use super::requests::{self, PLUGINS, RequestOptions, plugin};
+use super::requests::{self, PLUGINS, RequestOptions, VERSIONS, plugin};
 use super::world::World;
+
+// The kinds of requests. Any other request is an install or an upgrade of one plugin.
+const REMOVAL_CHANCE: f64 = 0.45;
+const UNDO_CHANCE: f64 = 0.15;
+const BATCH_CHANCE: f64 = 0.25;
 
 impl World {
     fn random_options(&mut self, member: usize) -> RequestOptions {
@@ -34,10 +39,10 @@ impl World {
     pub fn request(&mut self, member: usize) -> Option<OperationId> {
         let options = self.random_options(member);
         let plugin = plugin(self.rng.random_range(0..PLUGINS.len()));
-        let version = self.rng.random_range(1..=3);
-        let is_removal = self.rng.random_bool(0.45);
-        let is_undo = self.rng.random_bool(0.15);
-        let is_batch = self.rng.random_bool(0.25);
+        let version = self.rng.random_range(VERSIONS);
+        let is_removal = self.rng.random_bool(REMOVAL_CHANCE);
+        let is_undo = self.rng.random_bool(UNDO_CHANCE);
+        let is_batch = self.rng.random_bool(BATCH_CHANCE);
 
         if is_batch {
             return self.request_batch(member, &options, |state, plugin, options| {

@@ -24,6 +24,7 @@ use super::network::{Envelope, Session, Stream, ToAgent};
 use super::pods::{Pods, is_pod};
 use super::requests::{PLUGINS, plugin};
 
+/// The number of control plane members.
 pub const MEMBERS: usize = 3;
 /// Random events add no node beyond this number.
 pub const MAX_NODES: usize = 4;
@@ -32,6 +33,13 @@ const START_TIME: Timestamp = Timestamp(1_000_000);
 const TRACE_LINES: usize = 120;
 /// A command in a trace is cut after so many characters.
 const TRACE_WIDTH: usize = 220;
+/// The share of runs that complete one request before the faults begin.
+const INITIAL_REQUEST_CHANCE: f64 = 0.6;
+
+// Chances for a new node.
+const ADMIN_API_CHANCE: f64 = 0.5;
+const REUSE_NAME_CHANCE: f64 = 0.5;
+const LOAD_BALANCER_CHANCE: f64 = 0.3;
 
 /// Whether a run records its last events.
 #[derive(Clone, Copy, PartialEq)]
@@ -99,6 +107,7 @@ impl Node {
     }
 }
 
+/// The control plane, the nodes, Kong's entities and the network of one run.
 pub struct World {
     pub rng: SmallRng,
     pub now: Timestamp,
@@ -111,6 +120,7 @@ pub struct World {
     /// The state after the whole log.
     pub cluster: ClusterState,
     pub members: Vec<Member>,
+    /// The index of the real leader in `members`.
     pub leader: usize,
     pub proposals: Vec<Proposal>,
 
@@ -163,6 +173,7 @@ impl World {
             entities: BTreeMap::new(),
             orphans: BTreeSet::new(),
             config_store: ConfigStore::default(),
+            // Every fourth seed changes configurations.
             configures: seed % 4 == 3 && !super::REGRESSION_SEEDS.contains(&seed),
             config_rng: SmallRng::seed_from_u64(!seed),
             pods: Pods::of(seed),
@@ -175,13 +186,15 @@ impl World {
             serial: 0,
             trace: (tracing == Tracing::On).then(VecDeque::new),
         };
+
         world.members[0].lead(world.now);
         for _ in 0..world.rng.random_range(2..=3) {
             world.join();
         }
         world.run_round()?;
         world.run_round()?;
-        if world.rng.random_bool(0.6) {
+
+        if world.rng.random_bool(INITIAL_REQUEST_CHANCE) {
             world.chaos = false;
             world.request(0);
             world.converge()?;
@@ -224,7 +237,7 @@ impl World {
     /// Adds a new node.
     pub fn join(&mut self) {
         // The first node has an Admin API, because nothing can be done with entities without one.
-        let has_admin_api = self.nodes.is_empty() || self.rng.random_bool(0.5);
+        let has_admin_api = self.nodes.is_empty() || self.rng.random_bool(ADMIN_API_CHANCE);
         self.join_as(has_admin_api);
     }
 
@@ -238,7 +251,7 @@ impl World {
         }
         let number = self.nodes.keys().filter(|id| !is_pod(id)).count() + self.lost_nodes.len();
         let mut id = NodeId::parse(&format!("n{number}")).unwrap();
-        if self.rng.random_bool(0.5)
+        if self.rng.random_bool(REUSE_NAME_CHANCE)
             && let Some(former) = self.lost_nodes.pop_first()
         {
             self.count("new machine under a former name");
@@ -246,13 +259,14 @@ impl World {
         }
         let agent = Agent::new(&id, self.next_serial());
         let mut machine = Machine::new(has_admin_api);
-        machine.drains = self.rng.random_bool(0.3);
+        machine.drains = self.rng.random_bool(LOAD_BALANCER_CHANCE);
         machine.is_unaccepted = self.cluster.nodes.contains_key(&id);
         let node = Node::new(machine, agent);
         self.add_trace(|| format!("{id} joins, Admin API: {has_admin_api}"));
         self.nodes.insert(id, node);
     }
 
+    /// What the invariants see. It takes single fields, so that `checker` can be borrowed beside it.
     pub fn snapshot<'a>(
         cluster: &'a ClusterState,
         nodes: &'a BTreeMap<NodeId, Node>,
@@ -475,6 +489,7 @@ impl World {
             }) {
                 continue;
             }
+
             let enabled = wanted
                 .and_then(|p| p.enabled.as_ref())
                 .map(ReleaseRef::placement);
@@ -484,12 +499,14 @@ impl World {
                     "{id} runs {loaded:?} of {name}, should {enabled:?}"
                 ));
             }
+
             let staged: BTreeSet<Placement> = wanted
                 .iter()
                 .flat_map(|p| &p.staged)
                 .map(ReleaseRef::placement)
                 .collect();
             let stored = machine.stored.get(&name).cloned().unwrap_or_default();
+            // Old workers that a websocket keeps alive still need their files.
             let has_right_files = if machine.has_websockets {
                 stored.is_superset(&staged)
             } else {

@@ -1,5 +1,9 @@
 //! Applies the commands that move an operation of the model forward: dispatches, verdicts, barriers
 //! and appliers. Most work on a copy of the operation, so that a rejection changes nothing.
+//!
+//! A *grant* allows a node to act. It is the cluster's generation at that moment, so a new grant
+//! outdates all earlier reports. The *applier* is the one node that scans and deletes entities. A
+//! [`Mask`] is a bit set, and a [`Mutant`] is a bug that a test plants.
 
 use super::{ApplyResult, Rejected, guard};
 use crate::cluster::{Applier, Cluster, Kind, Operation, Phase, StepKind, StepPhase};
@@ -49,6 +53,7 @@ pub(super) fn dispatch(
     let mut operation = operation_at_step(setup, cluster, id, step)?;
     guard(is_subset(targets, operation.steps[step].unsettled()))?;
     ensure_in_order(setup, &operation, step)?;
+
     cluster.generation += 1;
     let current = &mut operation.steps[step];
     current.phase = StepPhase::Running;
@@ -72,6 +77,7 @@ pub(super) fn settle(
     guard(is_subset(verified | failed, acting))?;
     current.verified |= verified;
     current.failed |= failed;
+
     let all_dropped = current.kind == StepKind::Disable && current.unsettled() == 0;
     if all_dropped
         && let Some(applier) = &mut operation.applier
@@ -92,6 +98,7 @@ pub(super) fn advance(setup: &Setup, cluster: &mut Cluster, id: usize, from: usi
     let step = &operation.steps[from];
     guard(step.unsettled() == 0 && step.failed == 0)?;
     ensure_in_order(setup, &operation, from)?;
+
     operation.steps[from].phase = StepPhase::Done;
     operation.cursor = from + 1;
     cluster.generation += 1;
@@ -124,6 +131,8 @@ pub(super) fn assign(
         grant: cluster.generation,
     });
     operation.appliers |= bit(node);
+
+    // The applier performs these steps, so they start without a dispatch.
     let cursor = operation.cursor;
     if let Some(step) = operation.steps.get_mut(cursor)
         && matches!(step.kind, StepKind::Detach | StepKind::Reattach)

@@ -1,7 +1,7 @@
 //! Applies the commands that change the course of an operation in the model, or end it.
 //!
 //! A reroute or an abort never rewinds the cursor. It skips the remaining steps and appends new
-//! ones.
+//! ones. A [`Mask`] is a bit set of nodes, and a [`Mutant`] is a bug that a test plants.
 
 use super::progress::operation_at_step;
 use super::{ApplyResult, Rejected, guard};
@@ -93,6 +93,7 @@ pub(super) fn abort(
         &operation,
         steps,
     ))?;
+    // A removal that has changed nothing ends at once. Any other abort needs steps that undo it.
     let nothing_done = operation.kind == Kind::Remove && operation.is_untouched();
     guard(nothing_done == steps.is_empty())?;
 
@@ -106,6 +107,7 @@ pub(super) fn abort(
     } else {
         replace_remaining_steps(&mut operation, from, steps);
         operation.phase = Phase::RollingBack;
+        // The applier's task changes, so its earlier scans must not count.
         if let Some(applier) = &mut operation.applier {
             applier.grant = cluster.generation;
         }

@@ -5,6 +5,8 @@
 //! that a late decision about a former pod cannot affect its successor. A node that the leader does
 //! not hear is first excused as *silent*, and then forgotten. A *leftover* is a plugin that a node
 //! may have although its group does not.
+//!
+//! A [`Mask`] is a bit set of nodes. `has_mutant` is true only in a test that plants that bug.
 
 use super::{Mutant, Setup};
 use crate::cluster::Kind;
@@ -172,6 +174,8 @@ impl Cluster {
         }
     }
 
+    /// What the node should have: the operation's result if it is dispatched, or else the group's
+    /// state.
     pub fn spec(&self, node: usize) -> Spec {
         if let Some(operation) = self.operation
             && has(operation.dispatched, node)
@@ -223,6 +227,7 @@ impl Cluster {
         let has_unwanted_plugin = has_plugin
             && self.would_keep_unwanted(node)
             && !setup.has_mutant(Mutant::KnownKeepsRemoved);
+        // Only an arrival records a leftover, so a known node with an unwanted plugin arrives anew.
         if is_known && !has_unwanted_plugin {
             Command::Register { node, start }
         } else {
@@ -321,22 +326,7 @@ impl Cluster {
                 guard(record.arrival == arrival || setup.has_mutant(Mutant::FormerLeftoverCounts))?;
                 record.leftover = false;
             }
-            Command::Begin(kind) => {
-                let all = self.present();
-                let id = self.operations + 1;
-                let waves =
-                    [lowest(all), all & !lowest(all)].map(|open| Wave { open, verified: 0 });
-                self.operation = Some(Operation {
-                    id,
-                    kind,
-                    waves,
-                    cursor: 0,
-                    arrived: 0,
-                    dispatched: 0,
-                });
-                self.operations = id;
-                self.missed_nodes = 0;
-            }
+            Command::Begin(kind) => self.begin(kind),
             Command::Dispatch { id, wave, node } => {
                 let operation = self.operation_at(id, wave)?;
                 guard(has(operation.waves[wave].open, node))?;
@@ -368,6 +358,23 @@ impl Cluster {
         Some(())
     }
 
+    /// Starts an operation on the present nodes. The lowest one is the canary.
+    fn begin(&mut self, kind: Kind) {
+        let canary = lowest(self.present());
+        let others = self.present() & !canary;
+        let id = self.operations + 1;
+        self.operation = Some(Operation {
+            id,
+            kind,
+            waves: [canary, others].map(|open| Wave { open, verified: 0 }),
+            cursor: 0,
+            arrived: 0,
+            dispatched: 0,
+        });
+        self.operations = id;
+        self.missed_nodes = 0;
+    }
+
     /// The operation, if it is still running and at this wave.
     fn operation_at(&mut self, id: u8, wave: usize) -> Option<&mut Operation> {
         self.operation
@@ -375,6 +382,7 @@ impl Cluster {
             .filter(|operation| operation.id == id && operation.cursor == wave)
     }
 
+    /// Replaces the record under this name, and adds the node to the operation's last wave.
     fn arrive(&mut self, setup: &Setup, node: usize, start: Start, has_plugin: bool) {
         self.leave_waves(setup, node);
         self.arrivals[node] += 1;
@@ -397,6 +405,8 @@ impl Cluster {
                 operation.waves[1].open |= bit(node);
             }
         }
+
+        // This comes last, because it depends on the new record and waves.
         let leftover = has_plugin
             && self.would_keep_unwanted(node)
             && !setup.has_mutant(Mutant::ReturnerKeepsRemoved);

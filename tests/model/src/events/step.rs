@@ -1,4 +1,7 @@
 //! Lists the ordinary events of a node, and applies each event of the model to the world.
+//!
+//! The checker tries every listed event on a copy of the world, and discards the copy if the event
+//! turns out to be impossible. Each fault uses up one unit of the world's `budget`.
 
 use std::sync::Arc;
 
@@ -30,6 +33,8 @@ pub(super) fn add_node_actions(world: &World, node: usize, actions: &mut Vec<Act
     if !has_joined {
         return;
     }
+
+    // An agent takes specs and reports only between two changes of Kong.
     if machine.activity == Activity::Idle {
         let slots =
             (0..MAX_SPECS_IN_FLIGHT).filter(|slot| machine.specs_in_flight[*slot].is_some());
@@ -64,22 +69,7 @@ pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> 
             return world.commit(setup, &command);
         }
         Action::CommitStale(command) => return commit_stale(setup, world, &command),
-        Action::Delay(command) => {
-            world.budget.delayed -= 1;
-            match &command {
-                Command::Abort { .. } => world.budget.aborts -= 1,
-                Command::Start { .. } => {}
-                _ => {
-                    invariants::check_verdicts(
-                        &mut world.history,
-                        &command,
-                        &world.cluster,
-                        &world.inventory,
-                    );
-                }
-            }
-            world.delayed.push(command);
-        }
+        Action::Delay(command) => delay(world, command),
         Action::CommitDelayed(index) => {
             let command = world.delayed.remove(index);
             world.commit(setup, &command);
@@ -123,24 +113,44 @@ pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> 
         Action::BeginScan(node) => {
             return agent::begin_scan(setup, &mut world.machines[node], world.entities);
         }
-        Action::ContinueScan(node) => {
-            let Some(deleted) =
-                agent::continue_scan(setup, &mut world.machines[node], &mut world.entities)
-            else {
-                return false;
-            };
-            let recorded = world
-                .cluster
-                .operations
-                .iter()
-                .fold(0, |all, operation| all | operation.recorded);
-            // I9: only recorded entities are deleted.
-            world
-                .history
-                .require(Invariant::I9, is_subset(deleted, recorded));
-        }
+        Action::ContinueScan(node) => return step_scan(setup, world, node),
         other => return apply_environment_action(setup, world, other),
     }
+    true
+}
+
+/// Puts a proposal aside, so that other commands can be committed before it.
+fn delay(world: &mut World, command: Command) {
+    world.budget.delayed -= 1;
+    match &command {
+        Command::Abort { .. } => world.budget.aborts -= 1,
+        Command::Start { .. } => {}
+        // Verdicts are checked against what the leader knows when it proposes them.
+        _ => invariants::check_verdicts(
+            &mut world.history,
+            &command,
+            &world.cluster,
+            &world.inventory,
+        ),
+    }
+    world.delayed.push(command);
+}
+
+/// Lets a scan make one request, and checks that it deletes only recorded entities (I9). Returns
+/// whether the request was possible.
+fn step_scan(setup: &Setup, world: &mut World, node: usize) -> bool {
+    let machine = &mut world.machines[node];
+    let Some(deleted) = agent::continue_scan(setup, machine, &mut world.entities) else {
+        return false;
+    };
+    let recorded = world
+        .cluster
+        .operations
+        .iter()
+        .fold(0, |all, operation| all | operation.recorded);
+    world
+        .history
+        .require(Invariant::I9, is_subset(deleted, recorded));
     true
 }
 
@@ -240,6 +250,7 @@ fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) ->
         }
         Action::Recreate(_) => {
             world.budget.recreations -= 1;
+            // The remaining budget differs each time, so it makes the id unique.
             let id = FIRST_NEW_ENTITY + usize::from(world.budget.recreations);
             world.entities |= bit(id);
             if let Some((_, operation)) = world.cluster.running_operation() {

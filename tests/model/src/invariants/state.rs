@@ -33,9 +33,11 @@ pub fn check_agent_step(
         );
         return;
     }
+
     let mut history = world.history;
     match (effect, latest_operation(&cluster)) {
         (Effect::Unlisted { by_rollback }, Some(operation)) => {
+            // An agent may always take back a change that it has not verified.
             let never_proven = by_rollback && !was_proven;
             history.require(
                 Invariant::I2,
@@ -129,11 +131,13 @@ pub fn check_state(setup: &Setup, world: &mut World) {
     if let Some((_, operation)) = cluster.running_operation()
         && operation.kind == Kind::Remove
     {
+        // Until the entities are deleted, every node must keep the plugin.
         if !has_detached_once(operation) {
             for node in nodes(cluster.staying()) {
                 history.require(Invariant::I2, node_spec(setup, &cluster, node).enabled);
             }
         }
+        // Once files are being deleted, no entity may exist.
         history.require(
             Invariant::I2,
             !operation.is_irreversible() || world.entities == 0,

@@ -69,6 +69,7 @@ impl Round<'_> {
                 // Assigning the same node again starts the step.
                 assign(applier.node)
             }
+            // The applier is unreachable, but may still be writing.
             Some(applier) if self.may_hold_lease(bit(applier.node)) => Next::Wait,
             _ => nodes(self.cluster.admins)
                 .find(|node| self.can_be_applier(*node))
@@ -121,10 +122,11 @@ impl Round<'_> {
 
     /// Whether a scan that began after the last verdict found no entity.
     pub(super) fn has_fresh_empty_scan(&self, operation: &Operation) -> bool {
-        let arrived = !self.setup.has_mutant(Mutant::FenceByArrival) || self.inventory.scanned;
-        arrived
-            && self
-                .latest_scan(operation)
-                .is_some_and(|task| task.found == 0)
+        if self.setup.has_mutant(Mutant::FenceByArrival) && !self.inventory.scanned {
+            return false;
+        }
+        // The last verdict renewed the applier's grant, so any scan under that grant is fresh.
+        self.latest_scan(operation)
+            .is_some_and(|task| task.found == 0)
     }
 }

@@ -73,6 +73,7 @@ impl Process {
                 }
                 let mut new_conf = machine.conf.clone();
                 new_conf.edit(&change.wanted);
+                // Kong would refuse a list without a plugin that still has entities.
                 if machine.has_admin_api && !in_use.is_subset(&new_conf.listed) {
                     self.retry_later(&change, Code::IN_USE_NOT_ENABLED, env.now);
                     return None;
@@ -123,6 +124,8 @@ impl Process {
                     env.events.push(AgentEvent::RolledBack);
                     return self.finish_rollback(&change);
                 }
+                // The rollback did not take effect. It stays due, unless the node waits for the
+                // next start of Kong anyway.
                 self.ledger.rollback_due = !self.ledger.next_start.is_awaited();
                 self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
                 return None;

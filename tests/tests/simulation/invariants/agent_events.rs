@@ -8,6 +8,10 @@
 //! - I9: only recorded and saved entities are deleted or re-created.
 //! - I14: plugins that kctl does not manage stay.
 //! - I16: a reload loads only requested or verified releases.
+//!
+//! A removal passes its *detach barrier* when the plugin has no entity left, and its *unload
+//! barrier* when no worker runs the plugin. A *grant* is the position in the log at which a node
+//! was told to act, so grants show what happened first. A *pod* is an ephemeral node.
 
 use kctl_control_plane::state::operation::{Operation, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::name::{NodeId, PluginName};
@@ -96,6 +100,7 @@ impl Checker {
                 self.last_admin_drop
                     .insert(plugin.clone(), self.event_clock);
             }
+            // The order does not bind the rollback of an unverified change, or a leaving node.
             if reload.proven.listed.contains_key(plugin)
                 && !self.node_lifecycle.was_leaving(node, generation)
             {
@@ -168,6 +173,7 @@ fn takes_part(node: &NodeId, generation: u64, snapshot: &Snapshot<'_>) -> bool {
     snapshot.is_member(node, generation) && !is_waiting_pod
 }
 
+/// Checks that a reload kept the unmanaged plugin, and loaded only requested or verified releases.
 fn check_loaded_releases(node: &NodeId, reload: &Reload) -> CheckResult {
     let has_unmanaged = reload
         .after
@@ -178,6 +184,7 @@ fn check_loaded_releases(node: &NodeId, reload: &Reload) -> CheckResult {
     })?;
 
     for (plugin, placement) in &reload.after {
+        // Only plugins that kctl manages have a placement.
         if placement.is_none() {
             continue;
         }
@@ -275,8 +282,10 @@ fn joined_during_purge(removal: &Operation, node: &NodeId, snapshot: &Snapshot<'
         .iter()
         .rfind(|step| step.kind == StepKind::Disable)
         .and_then(|step| step.finished_at);
-    Some(record.since) > first_purge_grant
-        || (is_pod(node) && unloaded_at.is_some_and(|at| at <= record.joined_at))
+
+    let joined_after_purge_began = Some(record.since) > first_purge_grant;
+    let joined_after_unload = unloaded_at.is_some_and(|at| at <= record.joined_at);
+    joined_after_purge_began || (is_pod(node) && joined_after_unload)
 }
 
 /// Checks an entity that was re-created: every node must run the plugin, or it could accept no

@@ -1,0 +1,216 @@
+//! A simulated agent's work on the plugin configurations that kctl manages.
+//!
+//! The agent's spec has a *task*, which names a revision of the configurations and the *grant* that
+//! allows this node to write it. The agent works in *rounds*:
+//!
+//! 1. It compares Kong with the revision.
+//! 2. It lets the leader confirm that its grant is still current.
+//! 3. It makes one write in each step, while its lease lasts.
+//! 4. It reports the result.
+
+use std::collections::BTreeMap;
+
+use kctl_node_agent::entities::configs::{
+    FinishedTask, may_write, must_confirm_task, remaining_task,
+};
+use kctl_shared::codes::Code;
+use kctl_shared::configs::{ConfigReport, ConfigTask};
+use kctl_shared::spec::Failure;
+use kctl_shared::time::Timestamp;
+
+use super::{Difference, Write};
+use crate::agent::{Environment, Process};
+use crate::applier::SCAN_EVERY_MS;
+use crate::machine::Machine;
+
+const TRY_REFUSED_EVERY_MS: u64 = 60_000;
+
+/// An agent's work on configurations.
+#[derive(Debug, Default)]
+pub struct ConfigWork {
+    pub report: Option<ConfigReport>,
+    round: Option<Round>,
+    compared_at: Timestamp,
+    refused_at: Timestamp,
+    /// The task for which the agent found that Kong has the revision.
+    done: Option<FinishedTask>,
+}
+
+/// The writes that follow from one comparison.
+#[derive(Debug)]
+struct Round {
+    task: ConfigTask,
+    /// The Kong that answered the comparison. A restart of Kong closes the round's connections.
+    pid: u32,
+    /// End of the lease at the last write.
+    lease_end: Timestamp,
+    /// The number of writes that the comparison found necessary.
+    write_count: u32,
+    pending_writes: Vec<Difference>,
+    /// The configurations that Kong rejected, by id.
+    refused: BTreeMap<String, Failure>,
+    /// Whether the leader has confirmed that the task's grant is current.
+    confirmed: bool,
+}
+
+impl Process {
+    /// Compares, or makes one write. Returns whether it did anything.
+    pub fn config_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
+        let Some(mut round) = self.configs.round.take() else {
+            return self.compare(machine, env);
+        };
+        // A lease that ran out since the last write does not count, even if it was renewed.
+        let is_leased = env.now < round.lease_end && self.has_lease(env.now);
+        if !is_leased || !machine.is_up || machine.pid != round.pid {
+            return self.report_waiting(&round.task, Code::LEASE_LOST);
+        }
+        round.lease_end = self.lease_until;
+
+        if round.task.held || round.pending_writes.is_empty() {
+            self.finish_round(round);
+            return true;
+        }
+        let has_writes = !round.pending_writes.is_empty();
+        if !round.confirmed && must_confirm_task(has_writes) {
+            if env.config_grant != Some(round.task.grant) {
+                return self.report_waiting(&round.task, Code::STALE_GRANT);
+            }
+            round.confirmed = true;
+        } else {
+            self.write_next(&mut round, machine, env);
+        }
+        self.configs.round = Some(round);
+        true
+    }
+
+    /// Makes the round's next write. Kong refuses a configuration of a plugin that it lacks.
+    fn write_next(&mut self, round: &mut Round, machine: &Machine, env: &mut Environment<'_>) {
+        let Some((id, new_config)) = round.pending_writes.pop() else {
+            return;
+        };
+        match &new_config {
+            Some(config) if !machine.loaded.contains_key(&config.plugin) => {
+                round
+                    .refused
+                    .insert(id, Failure::new(Code::ENTITY_REFUSED, "not enabled"));
+                self.configs.refused_at = env.now;
+                return;
+            }
+            Some(config) => {
+                env.entities.insert(id.clone(), config.plugin.clone());
+                env.config_store.values.insert(id.clone(), config.value);
+            }
+            None => {
+                env.entities.remove(&id);
+            }
+        }
+        env.writes.push(Write {
+            id,
+            new_config,
+            task: round.task.clone(),
+        });
+    }
+
+    /// Reports a round. The task is done only after a round that had nothing to write.
+    fn finish_round(&mut self, round: Round) {
+        let mut report = self.report_on(&round.task);
+        report.pending = round.write_count;
+        report.refused = round.refused;
+        report.waiting = None;
+        report.except.clone_from(&round.task.except);
+        report.scans += 1;
+        if report.pending == 0 {
+            self.configs.done = Some(FinishedTask {
+                task: round.task,
+                refused: report.refused.clone(),
+            });
+        }
+        self.configs.report = Some(report);
+    }
+
+    /// Compares Kong with the task's set and begins a round, if that is due.
+    fn compare(&mut self, machine: &Machine, env: &Environment<'_>) -> bool {
+        let Some(task) = self
+            .ledger
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.configs.clone())
+        else {
+            return self.configs.report.take().is_some();
+        };
+        let report = self.report_on(&task);
+        let is_in_sync = report.scans > 0 && report.pending == 0;
+        if is_in_sync && env.now.since(self.configs.compared_at) < SCAN_EVERY_MS {
+            return false;
+        }
+        if !machine.is_up || !machine.has_admin_api || !self.has_lease(env.now) {
+            return self.report_waiting(&task, Code::LEASE_LOST);
+        }
+
+        self.configs.compared_at = env.now;
+        self.configs.round = Some(self.plan_round(task, &report, machine, env));
+        true
+    }
+
+    /// Decides which differences the agent writes, and which it keeps reporting as refused.
+    fn plan_round(
+        &self,
+        task: ConfigTask,
+        report: &ConfigReport,
+        machine: &Machine,
+        env: &Environment<'_>,
+    ) -> Round {
+        let set = &env.config_store.sets[&task.set];
+        let mut pending_writes = env
+            .config_store
+            .differences(env.entities, set, &task.except);
+        let remaining_task = remaining_task(&task, self.configs.done.as_ref());
+        pending_writes.retain(|(id, _)| {
+            may_write(&remaining_task, &set.changed, id) || remaining_task.refused.contains_key(id)
+        });
+
+        // Rejected configurations are tried again now and then.
+        let is_retry_due = env.now.since(self.configs.refused_at) >= TRY_REFUSED_EVERY_MS;
+        let mut refused = BTreeMap::new();
+        for (id, _) in &pending_writes {
+            let recent_failure = if is_retry_due {
+                None
+            } else {
+                report.refused.get(id)
+            };
+            if let Some(failure) = recent_failure.or(remaining_task.refused.get(id)) {
+                refused.insert(id.clone(), failure.clone());
+            }
+        }
+        pending_writes.retain(|(id, _)| !refused.contains_key(id));
+
+        Round {
+            task,
+            pid: machine.pid,
+            lease_end: self.lease_until,
+            write_count: u32::try_from(pending_writes.len()).unwrap(),
+            pending_writes,
+            refused,
+            confirmed: false,
+        }
+    }
+
+    /// The current report if it is about this task, or else an empty one.
+    fn report_on(&self, task: &ConfigTask) -> ConfigReport {
+        let known = self
+            .configs
+            .report
+            .clone()
+            .filter(|report| report.grant == task.grant);
+        known.unwrap_or_else(|| ConfigReport::for_task(task))
+    }
+
+    /// Reports why the work cannot continue. Returns whether that changed the report.
+    fn report_waiting(&mut self, task: &ConfigTask, code: Code) -> bool {
+        let mut report = self.report_on(task);
+        report.waiting = Some(Failure::new(code, "made up"));
+        let changed = self.configs.report.as_ref() != Some(&report);
+        self.configs.report = Some(report);
+        changed
+    }
+}

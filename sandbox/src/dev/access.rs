@@ -92,8 +92,7 @@ pub fn load_admin_credentials(dir: &Path) -> Result<(Dialer, Bearer), Fault> {
         trusted: read("ca.pem"),
         ..Material::default()
     })?;
-    Ok((
-        dialer(std::sync::Arc::new(Tcp), false).with_keys(keys),
-        Bearer::new(&read("admin-token"))?,
-    ))
+    let insecure = false;
+    let dialer = dialer(std::sync::Arc::new(Tcp), insecure).with_keys(keys);
+    Ok((dialer, Bearer::new(&read("admin-token"))?))
 }

@@ -303,7 +303,10 @@ impl Plan {
         for member in &self.members {
             let listen = |url| format!("127.0.0.1:{}", port_of(url));
             let text = format!(
-                "id = {}\ndata_dir = {:?}\nlisten = {{ grpc = {:?}, http = {:?}, raft = {:?} }}\n{members}{}",
+                "id = {}\n\
+                 data_dir = {:?}\n\
+                 listen = {{ grpc = {:?}, http = {:?}, raft = {:?} }}\n\
+                 {members}{}",
                 member.id,
                 member.data_dir,
                 listen(&member.grpc),
@@ -339,9 +342,17 @@ impl Plan {
         };
         for node in &self.nodes {
             let conf = format!(
-                "# Kong node {} of a development cluster.\nprefix = {}\n{datastore}proxy_listen = 127.0.0.1:{}\nadmin_listen = 127.0.0.1:{}\n\
-                 status_listen = 127.0.0.1:{}\nadmin_gui_listen = off\nanonymous_reports = off\nnginx_main_worker_processes = 2\n\
-                 db_update_frequency = 0.5\nworker_state_update_frequency = 0.5\nplugins = bundled\n",
+                "# Kong node {} of a development cluster.\n\
+                 prefix = {}\n\
+                 {datastore}proxy_listen = 127.0.0.1:{}\n\
+                 admin_listen = 127.0.0.1:{}\n\
+                 status_listen = 127.0.0.1:{}\n\
+                 admin_gui_listen = off\n\
+                 anonymous_reports = off\n\
+                 nginx_main_worker_processes = 2\n\
+                 db_update_frequency = 0.5\n\
+                 worker_state_update_frequency = 0.5\n\
+                 plugins = bundled\n",
                 node.id,
                 node.prefix.display(),
                 port_of(&node.proxy),
@@ -351,8 +362,14 @@ impl Plan {
             write(&node.conf, &conf)?;
 
             let agent = format!(
-                "node = {:?}\ngroup = \"default\"\ncontrol_plane = {endpoints:?}\nstate_dir = {:?}\nlua_dir = {:?}\n\n\
-                 [kong]\nbin = {:?}\nconf = {:?}\nprefix = {:?}\n",
+                "node = {:?}\n\
+                 group = \"default\"\n\
+                 control_plane = {endpoints:?}\n\
+                 state_dir = {:?}\n\
+                 lua_dir = {:?}\n\n\
+                 [kong]\nbin = {:?}\n\
+                 conf = {:?}\n\
+                 prefix = {:?}\n",
                 node.id, node.agent_dir, node.lua_dir, node.kong, node.conf, node.prefix
             );
             write(&node.agent_config, &agent)?;

@@ -90,7 +90,12 @@ impl Database {
     /// The lines of `kong.conf` that select this database.
     pub fn kong_conf(&self) -> String {
         format!(
-            "database = postgres\npg_host = {}\npg_port = {}\npg_user = {}\npg_password = {}\npg_database = {}\n",
+            "database = postgres\n\
+             pg_host = {}\n\
+             pg_port = {}\n\
+             pg_user = {}\n\
+             pg_password = {}\n\
+             pg_database = {}\n",
             self.host, self.port, self.user, self.password, self.name
         )
     }

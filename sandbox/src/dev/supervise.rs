@@ -345,6 +345,7 @@ fn master_pid(prefix: &Path) -> Option<u32> {
         .then_some(pid)
 }
 
+/// Starts a node's Kong, restarts it if the plan says so, and stops it at `shutdown`.
 async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
     let node = board.plan.nodes[index].clone();
     let mut published_pid = NOT_RUNNING;
@@ -387,6 +388,7 @@ async fn stop_kong(node: &Node, dir: &Path) {
     let Some(pid) = master_pid(&node.prefix) else {
         return;
     };
+    // A stopped process only handles SIGTERM after SIGCONT.
     send_signal(pid, Signal::CONT);
     let outcome = tokio::time::timeout(STOP_TIMEOUT, run_kong(node, &["stop"], dir)).await;
     if !matches!(outcome, Ok(Ok(()))) {

@@ -1,5 +1,7 @@
 //! The stand-in's Admin API and Status API: dispatches each request to its handler, and turns the
 //! handler's answer into a response with Kong's headers.
+//!
+//! Log lines copy those of a real Kong, including its connection numbers (`*2`) and Lua positions.
 
 mod body;
 mod config;
@@ -38,6 +40,8 @@ pub async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
     if !directives::is_request_allowed(&node.engine.host().conf, "admin", &request.parts.headers) {
         return respond(Ok((403, Value::Null)));
     }
+
+    // Another worker may have received a new declarative configuration.
     node.adopt_if_due();
     warn_if_unsafe(node, &request);
     load_plugin_routes(node, &request);
@@ -217,8 +221,8 @@ fn warn_if_unsafe(node: &Node, request: &Incoming) {
         log::write(
             "alert",
             &format!(
-                "*2 [lua] init.lua:1874: admin_content(): unsafe request processing due to earlier initialization errors; \
-                 this node must be restarted ({error}){}",
+                "*2 [lua] init.lua:1874: admin_content(): unsafe request processing due to earlier \
+                 initialization errors; this node must be restarted ({error}){}",
                 log_context(request)
             ),
         );

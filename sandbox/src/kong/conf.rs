@@ -164,6 +164,7 @@ impl Conf {
     /// The names in `plugins`, with `bundled` spelled out. `off` first means none at all, elsewhere
     /// it is skipped.
     pub fn loaded_plugins(&self) -> Vec<String> {
+        // `plugins` exists since Kong 0.14. From 0.6 until then, the bundled plugins always load.
         let mut items = if version::since(0, 14, 0) {
             grammar::items(self.text("plugins"))
         } else if version::since(0, 6, 0) {

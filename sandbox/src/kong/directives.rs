@@ -182,18 +182,20 @@ pub fn check(conf: &Conf) -> Result<(), String> {
                 conf.text("prefix")
             ));
         }
-        let file = Path::new(value);
-        if directive == "include"
-            && file.is_absolute()
-            && !value.contains(['*', ';'])
-            && !file.exists()
-        {
+        if directive == "include" && is_missing_file(value) {
             return Err(format!(
                 "open() \"{value}\" failed (2: No such file or directory)"
             ));
         }
     }
     Ok(())
+}
+
+/// Whether the argument of an `include` is one absolute path that does not exist.
+fn is_missing_file(argument: &str) -> bool {
+    let file = Path::new(argument);
+    // `*` makes it a pattern, and `;` starts another directive.
+    file.is_absolute() && !argument.contains(['*', ';']) && !file.exists()
 }
 
 /// Whether a request passes an injected `if ($http_NAME != VALUE) { return 403; }` of the server

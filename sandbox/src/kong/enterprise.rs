@@ -26,7 +26,9 @@ pub fn check_licence(conf: &Conf) -> Result<(), String> {
         .is_some();
     if version::is_enterprise() && version::since(3, 10, 0) && is_standalone && !has_licence {
         return Err(
-            "nginx: [alert] Error validating Kong license: license path environment variable not set".into(),
+            "nginx: [alert] Error validating Kong license: license path environment variable not \
+             set"
+            .into(),
         );
     }
     Ok(())

@@ -28,9 +28,8 @@ use crate::kong::raw;
 pub use entities::{EntityInput, Refusal, complete};
 pub use sources::{KONG_LUA, find as source};
 
-/// Runs a chunk in a coroutine and returns its error with the traceback that nginx would print:
-/// without the frames of the guard itself, in the outer traceback and in those that Kong has put
-/// into the message.
+/// Runs a Lua chunk in a coroutine, and returns its error with a traceback. The `gsub` removes this
+/// wrapper's own frames, which the traceback of a real nginx would not have.
 const GUARD: &str = r#"
 local main = ...
 local failure
@@ -119,6 +118,7 @@ impl Host {
 pub struct Engine {
     lua: Lua,
     host: Rc<Host>,
+    /// Compiles a file of the prelude, given its name.
     load_source: Function,
 }
 
@@ -156,6 +156,8 @@ impl Engine {
             };
             lua.load(text).set_name(chunk).into_function()
         })?;
+
+        // `boot.lua` sets up the rest of the prelude.
         let options = lua.create_table()?;
         options.set("path", search.path.as_str())?;
         options.set("cpath", search.cpath.as_str())?;

@@ -8,6 +8,8 @@
 //!   [`Node::rebuild_if_due`] rebuilds.
 //! - Without one, [`Node::replace`] takes a whole new configuration, and the other workers follow
 //!   in [`Node::adopt_if_due`].
+//!
+//! Log lines copy those of a real Kong, including its connection numbers (`*1`) and Lua positions.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -115,16 +117,20 @@ impl Node {
                 format!("failed to build the plugins iterator: {message}")
             } else {
                 format!(
-                    "failed to initialize declarative config: error building initial plugins iterator: {message}"
+                    "failed to initialize declarative config: error building initial plugins \
+                     iterator: {message}"
                 )
             };
             return self.fail_init("966", error);
         }
+
+        // With a database, the master has counted these builds.
         if !self.store().is_database() {
             self.shared.count_router_build();
             self.shared.count_iterator_build();
         }
         self.build_iterator(&data);
+
         match self.engine.init_worker() {
             Ok(None) => {}
             Ok(Some(error)) => self.fail_init("987", error),
@@ -140,8 +146,8 @@ impl Node {
         log::write(
             "crit",
             &format!(
-                "*1 [lua] init.lua:{line}: init_worker(): worker initialization error: {error}; this node must be \
-                 restarted, context: init_worker_by_lua*"
+                "*1 [lua] init.lua:{line}: init_worker(): worker initialization error: {error}; \
+                 this node must be restarted, context: init_worker_by_lua*"
             ),
         );
         *self.init_error.borrow_mut() = Some(error);
@@ -166,7 +172,8 @@ impl Node {
     /// Looks for writes of other nodes; they count after the propagation delay.
     pub async fn poll_cluster_events(&self, propagation: Duration) {
         // Kong keeps its position in the events in shared memory, which every reload flushes.
-        if self.flushes.replace(self.shared.flushes()) != self.shared.flushes() {
+        let seen_flushes = self.flushes.replace(self.shared.flushes());
+        if seen_flushes != self.shared.flushes() {
             let now = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .map(|since| since.as_secs_f64())
@@ -174,11 +181,13 @@ impl Node {
             log::write(
                 "crit",
                 &format!(
-                    "*2 [lua] init.lua:293: [cluster_events] no 'at' in shm, polling events from: {:.3}, context: ngx.timer",
+                    "*2 [lua] init.lua:293: [cluster_events] no 'at' in shm, polling events from: \
+                     {:.3}, context: ngx.timer",
                     now - EVENT_LOOKBACK_SECS
                 ),
             );
         }
+
         if let Ok(data) = self.store().read() {
             if !propagation.is_zero() {
                 tokio::time::sleep(propagation).await;
@@ -227,7 +236,8 @@ impl Node {
             log::write(
                 "error",
                 &format!(
-                    "*3 [lua] handler.lua:1034: could not rebuild plugins iterator via timer: {message}, context: ngx.timer"
+                    "*3 [lua] handler.lua:1034: could not rebuild plugins iterator via timer: \
+                     {message}, context: ngx.timer"
                 ),
             );
             return;
@@ -304,7 +314,8 @@ impl Node {
         }
         if iterators < workers {
             return Err(format!(
-                "plugins iterator builds not yet complete, plugins iterator ready in {iterators} of {workers} workers"
+                "plugins iterator builds not yet complete, plugins iterator ready in {iterators} \
+                 of {workers} workers"
             ));
         }
         Ok(())

@@ -4,6 +4,8 @@
 //! 2. The plugins' `rewrite` and `access` phases run. A plugin may answer here.
 //! 3. Otherwise the request goes to the upstream.
 //! 4. The plugins' `header_filter`, `body_filter` and `log` phases run on the response.
+//!
+//! Log lines copy those of a real Kong, including its connection numbers (`*5`) and Lua positions.
 
 mod request;
 mod router;
@@ -39,6 +41,7 @@ pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
 }
 
 async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
+    // Another worker may have received a new declarative configuration.
     node.adopt_if_due();
     let router = node.router();
     let Some(route_match) = router.find(&incoming) else {
@@ -59,6 +62,7 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
         return internal_error(&error);
     }
 
+    // Set if the upstream switches protocols, as for a websocket.
     let mut upgrade = None;
     let response = if request.has_exited() {
         request.plugin_response()
@@ -117,11 +121,13 @@ async fn run_response_phases(
         .call::<Option<String>>("header_filter", request.table())
     {
         Ok(None) => {}
+        // A plugin threw. nginx then closes the connection without an answer.
         Ok(Some(error)) => {
             log::write(
                 "error",
                 &format!(
-                    "*5 failed to run header_filter_by_lua*: {error} while reading response header from upstream{}",
+                    "*5 failed to run header_filter_by_lua*: {error} while reading response header \
+                     from upstream{}",
                     request.log_context()
                 ),
             );
@@ -177,6 +183,7 @@ fn error_response(status: u16, message: &str, request_id: &str) -> Response {
         "{{\n  \"message\":{},\n  \"request_id\":\"{request_id}\"\n}}",
         json!(message)
     );
+    // Start from an Admin API response, and exchange the headers that differ.
     let mut response = crate::kong::api::json_response(status, &Value::Null);
     *response.body_mut() = axum::body::Body::from(body);
     let headers = response.headers_mut();
@@ -195,8 +202,8 @@ fn warn_if_unsafe(node: &Node, request: &LuaRequest) {
         log::write(
             "alert",
             &format!(
-                "*5 [lua] init.lua:1165: rewrite(): unsafe request processing due to earlier initialization errors; this \
-                 node must be restarted ({error}){}",
+                "*5 [lua] init.lua:1165: rewrite(): unsafe request processing due to earlier \
+                 initialization errors; this node must be restarted ({error}){}",
                 request.log_context()
             ),
         );

@@ -66,12 +66,12 @@ impl SharedMemory {
         self.get(FLUSHES)
     }
 
-    /// A router was built.
+    /// Counts a build of the router. Readiness depends on this count.
     pub fn count_router_build(self) {
         self.add(ROUTER_BUILDS, 1);
     }
 
-    /// A plugins iterator was built.
+    /// Counts a build of the plugins iterator, Kong's table of the plugins that run for a request.
     pub fn count_iterator_build(self) {
         self.add(ITERATOR_BUILDS, 1);
     }
@@ -128,13 +128,13 @@ impl SharedMemory {
         counters::all(&self.cells[COUNTERS..])
     }
 
-    /// A request began.
+    /// Counts a request as active. Returns the number of requests so far.
     pub fn begin_request(self) -> u64 {
         self.add(ACTIVE_REQUESTS, 1);
         self.cells[REQUESTS].fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// A request ended.
+    /// Stops counting a request as active.
     pub fn end_request(self) {
         self.cells[ACTIVE_REQUESTS].fetch_sub(1, Ordering::SeqCst);
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::kong::conf::Conf;
 
-/// Fills in `${{SETTING}}`. Lines of Lua are left out.
+/// Fills in each `${{SETTING}}`. Leaves out lines with Lua code, which start with `>` or have `$(`.
 pub fn render(template: &Path, conf: &Conf) -> Result<String, String> {
     let text = fs::read_to_string(template)
         .map_err(|_| format!("no such file: {}", template.display()))?;
@@ -27,7 +27,8 @@ pub fn shared_dicts(conf: &Conf) -> Vec<String> {
     arguments(conf, "lua_shared_dict")
 }
 
-/// Whether nginx has the store that Kong 3 needs without a database. Kong's own include brings it.
+/// Whether nginx.conf sets up LMDB, which Kong 3 needs without a database. Including Kong's
+/// `nginx-inject.conf` does that too.
 pub fn has_lmdb(conf: &Conf) -> bool {
     let text = fs::read_to_string(conf.prefix().join("nginx.conf")).unwrap_or_default();
     text.contains("nginx-inject.conf") || !arguments(conf, "lmdb_environment_path").is_empty()

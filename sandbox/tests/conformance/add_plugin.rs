@@ -1,5 +1,8 @@
 //! Adding, upgrading and deleting a plugin's files takes effect only when the master loads Kong
 //! again.
+//!
+//! Each test node has the plugin `golden`, whose response header reads `golden VERSION VALUE`. The
+//! value is `hi` unless it is configured.
 
 use serde_json::json;
 
@@ -7,6 +10,8 @@ use crate::node::{EMPTY_CONFIG, GOLDEN_HANDLER, Node, ONE_ROUTE_CONFIG, kill_wor
 
 /// The number of plugins that Kong 3.9 ships.
 const BUNDLED_PLUGINS: usize = 45;
+/// Kong's error code for an invalid declarative configuration.
+const INVALID_DECLARATIVE_CONFIG: u64 = 14;
 
 const NOT_ENABLED: &str =
     "plugin 'golden' not enabled; add it to the 'plugins' configuration property";
@@ -24,7 +29,10 @@ fn assert_golden_is_refused(node: &Node) {
     } else {
         let refused = node.post_config(&format!("{EMPTY_CONFIG}plugins:\n- name: golden\n"));
         assert_eq!(refused.status, 400);
-        assert_eq!(refused.json()["code"].as_u64(), Some(14));
+        assert_eq!(
+            refused.json()["code"].as_u64(),
+            Some(INVALID_DECLARATIVE_CONFIG)
+        );
         assert_eq!(
             refused.json()["message"],
             format!(r#"declarative config is invalid: {{plugins={{{{name="{NOT_ENABLED}"}}}}}}"#)
@@ -96,6 +104,7 @@ fn a_reload_enables_a_plugin_that_was_refused_before() {
             BUNDLED_PLUGINS + 1
         );
 
+        // The plugin can now be configured, and runs.
         configure_golden(node);
         node.wait_until("the plugin acts", || {
             node.golden_header().as_deref() == Some("golden 1.0.0 one")

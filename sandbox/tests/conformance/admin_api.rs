@@ -1,5 +1,5 @@
-//! The Admin API answers requests like a real Kong 3.9.1. `tests/recorded` has requests and
-//! answers.
+//! Replays the requests in `tests/recorded` against the stand-in's Admin API, and compares its
+//! answers with those that a real Kong 3.9.1 gave.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,8 @@ fn delete_all_entities(address: SocketAddr) {
 }
 
 #[test]
-#[ignore = "needs an empty real Kong with the plugins of tests/recorded/lua: KCTL_TEST_ADMIN=ADDRESS:PORT"]
+#[ignore = "needs an empty real Kong with the plugins of tests/recorded/lua: \
+            KCTL_TEST_ADMIN=ADDRESS:PORT"]
 fn a_real_kong_gives_the_recorded_answers() {
     let Ok(address) = std::env::var("KCTL_TEST_ADMIN") else {
         return skip("KCTL_TEST_ADMIN is not set");

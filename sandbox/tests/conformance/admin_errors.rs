@@ -1,8 +1,14 @@
 //! The stand-in's Admin API rejects invalid requests with the statuses and messages of a real Kong.
+//!
+//! The test plugin `golden` has the fields `value` (required), `limit` (1 to 10) and `mode` (`a` or
+//! `b`). No entity has any of the ids in this file.
 
 use serde_json::json;
 
 use crate::node::{GOLDEN_HANDLER, Node};
+
+/// Kong's error code for a write to a node without a database.
+const OPERATION_UNSUPPORTED: u64 = 12;
 
 #[test]
 fn schema_violations_name_every_field() {
@@ -23,8 +29,9 @@ fn schema_violations_name_every_field() {
         ),
         (
             r#"{"name":"golden","config":{"mode":"z","limit":0,"nosuch":1,"value":null}}"#,
-            "4 schema violations (config.limit: value should be between 1 and 10; config.mode: expected one of: a, b; \
-             config.nosuch: unknown field; config.value: required field missing)",
+            "4 schema violations (config.limit: value should be between 1 and 10; config.mode: \
+             expected one of: a, b; config.nosuch: unknown field; config.value: required field \
+             missing)",
         ),
         (
             r#"{"name":"golden","config":"str"}"#,
@@ -36,13 +43,13 @@ fn schema_violations_name_every_field() {
         ),
         (
             r#"{"name":"rate-limiting","config":{}}"#,
-            "schema violation (at least one of these fields must be non-empty: 'config.second', 'config.minute', \
-             'config.hour', 'config.day', 'config.month', 'config.year')",
+            "schema violation (at least one of these fields must be non-empty: 'config.second', \
+             'config.minute', 'config.hour', 'config.day', 'config.month', 'config.year')",
         ),
         (
             r#"{"name":"rate-limiting","config":{"minute":0,"policy":"nope"}}"#,
-            "2 schema violations (config.minute: value must be greater than 0; config.policy: expected one of: local, \
-             cluster, redis)",
+            "2 schema violations (config.minute: value must be greater than 0; config.policy: \
+             expected one of: local, cluster, redis)",
         ),
         (
             r#"{"name":"golden","foo":"bar"}"#,
@@ -137,6 +144,7 @@ fn invalid_bodies_paths_and_verbs_are_refused() {
         );
     }
 
+    // A reference to a service that does not exist.
     let refused = node.post(
         "/plugins",
         r#"{"name":"cors","service":{"id":"11111111-1111-4111-8111-111111111111"}}"#,
@@ -146,7 +154,8 @@ fn invalid_bodies_paths_and_verbs_are_refused() {
         refused.json(),
         json!({
             "code": 4, "name": "foreign key violation",
-            "message": "the foreign key '{id=\"11111111-1111-4111-8111-111111111111\"}' does not reference an existing 'services' entity.",
+            "message": "the foreign key '{id=\"11111111-1111-4111-8111-111111111111\"}' does not \
+                        reference an existing 'services' entity.",
             "fields": {"service": {"id": "11111111-1111-4111-8111-111111111111"}},
         })
     );
@@ -161,7 +170,9 @@ fn plugins_that_are_not_enabled_are_unknown_to_every_verb() {
         let message =
             format!("plugin '{name}' not enabled; add it to the 'plugins' configuration property");
         let expected = json!({
-            "message": format!("schema violation (name: {message})"), "code": 2, "name": "schema violation",
+            "message": format!("schema violation (name: {message})"),
+            "code": 2,
+            "name": "schema violation",
             "fields": {"name": message},
         });
         let body = format!(r#"{{"name":"{name}"}}"#);
@@ -218,7 +229,11 @@ fn a_node_without_a_database_refuses_entity_writes() {
     ] {
         let refused = node.send(method, path, body);
         assert_eq!(refused.status, 405, "{method}");
-        assert_eq!(refused.json()["code"].as_u64(), Some(12), "{method}");
+        assert_eq!(
+            refused.json()["code"].as_u64(),
+            Some(OPERATION_UNSUPPORTED),
+            "{method}"
+        );
         assert_eq!(
             refused.json()["message"],
             format!("{message} when not using a database")

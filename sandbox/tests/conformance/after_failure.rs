@@ -1,5 +1,7 @@
 //! A refused reload erases Kong's shared memory. The old workers keep serving, but the node is no
 //! longer ready and `GET /` lists no workers. These tests show what repairs that.
+//!
+//! Each node has two workers. Listing `absent`, a plugin without files, makes a reload fail.
 
 use crate::node::{Node, ONE_ROUTE_CONFIG, cli_error, kill_worker};
 
@@ -95,7 +97,8 @@ fn a_database_that_is_down_stops_reloads_and_not_prepares() {
     assert_eq!(
         output.stderr,
         cli_error(
-            "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection refused"
+            "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection \
+             refused"
         )
     );
     assert_eq!(node.get("/status").json()["database"]["reachable"], false);

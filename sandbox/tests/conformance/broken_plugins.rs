@@ -4,12 +4,16 @@
 //! - `reload` exits 0, but the master refuses the new configuration.
 //! - `restart` and `start` leave the node down.
 //! - `config parse` in a scratch prefix finds the error beforehand.
+//!
+//! Placeholders stand for paths: `<KONG_LUA>` for Kong's own Lua files, `<LUA_PATH>` for the node's
+//! plugins, and `<CONF>`, `<PREFIX>` and `<TMP>` for its other files.
 
 use crate::node::{Datastore, EMPTY_CONFIG, GOLDEN_SCHEMA, NO_ANSWER, Node};
 
 /// One way for a plugin to be broken, with the errors that a real Kong prints for it.
 struct BrokenPlugin {
     name: &'static str,
+    /// The name and the Lua source of each of its modules.
     modules: &'static [(&'static str, &'static str)],
     /// First lines of what follows `init_by_lua error: `, with `<STRATEGY>` for the datastore's
     /// name.
@@ -30,14 +34,19 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
     BrokenPlugin {
         name: "absent",
         modules: &[],
-        refusal: "broken plugin is enabled but not installed;\nno plugin found\nstack traceback:\n\t[C]: in function 'assert'\n",
+        refusal: "broken plugin is enabled but not installed;\n\
+                  no plugin found\n\
+                  stack traceback:\n\
+                  \t[C]: in function 'assert'\n",
         frames: "",
         parse_error: NIL_KONG,
     },
     BrokenPlugin {
         name: "schema missing",
         modules: &[("handler", VALID_HANDLER)],
-        refusal: "no configuration schema found for plugin: broken\nstack traceback:\n\t[C]: in function 'assert'\n",
+        refusal: "no configuration schema found for plugin: broken\n\
+                  stack traceback:\n\
+                  \t[C]: in function 'assert'\n",
         frames: "",
         parse_error: NIL_KONG,
     },
@@ -57,16 +66,23 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ),
             ("schema", GOLDEN_SCHEMA),
         ],
-        refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.handler':\n\
-                  error loading module 'kong.plugins.broken.handler' from file '<LUA_PATH>/kong/plugins/broken/handler.lua':\n\
-                  \t<LUA_PATH>/kong/plugins/broken/handler.lua:3: ')' expected near 'return'\nstack traceback:\n\t[C]: at 0x",
-        frames: "\t[C]: in function 'error'\n\t<KONG_LUA>/kong/tools/module.lua:29: in function 'load_module_if_exists'\n\
+        refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module \
+                  'kong.plugins.broken.handler':\n\
+                  error loading module 'kong.plugins.broken.handler' from file \
+                  '<LUA_PATH>/kong/plugins/broken/handler.lua':\n\
+                  \t<LUA_PATH>/kong/plugins/broken/handler.lua:3: ')' expected near 'return'\n\
+                  stack traceback:\n\
+                  \t[C]: at 0x",
+        frames: "\t[C]: in function 'error'\n\
+                 \t<KONG_LUA>/kong/tools/module.lua:29: in function 'load_module_if_exists'\n\
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:163: in function 'load_plugin_handler'\n\
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:276: in function 'load_plugin'\n\
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:328: in function 'load_plugin_schemas'\n",
-        parse_error: "error loading module 'kong.plugins.broken.handler':\nerror loading module 'kong.plugins.broken.handler' \
-                from file '<LUA_PATH>/kong/plugins/broken/handler.lua':\n\
-                \t<LUA_PATH>/kong/plugins/broken/handler.lua:3: ')' expected near 'return'\nstack traceback:\n",
+        parse_error: "error loading module 'kong.plugins.broken.handler':\n\
+                      error loading module 'kong.plugins.broken.handler' from file \
+                      '<LUA_PATH>/kong/plugins/broken/handler.lua':\n\
+                      \t<LUA_PATH>/kong/plugins/broken/handler.lua:3: ')' expected near 'return'\n\
+                      stack traceback:\n",
     },
     BrokenPlugin {
         name: "missing dependency",
@@ -77,15 +93,21 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ),
             ("schema", GOLDEN_SCHEMA),
         ],
-        refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.handler':\n\
-                  <LUA_PATH>/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:\n\
-                  \tno field package.preload['no.such.module']\n\tno file '<LUA_PATH>/no/such/module.lua'\n\
+        refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module \
+                  'kong.plugins.broken.handler':\n\
+                  <LUA_PATH>/kong/plugins/broken/handler.lua:1: module 'no.such.module' not \
+                  found:\n\tno field package.preload['no.such.module']\n\
+                  \tno file '<LUA_PATH>/no/such/module.lua'\n\
                   \tno file '<OPENRESTY>/site/lualib/no/such/module.ljbc'\n",
-        frames: "\t[C]: in function 'require'\n\t<LUA_PATH>/kong/plugins/broken/handler.lua:1: in main chunk\n\t[C]: at 0x",
+        frames: "\t[C]: in function 'require'\n\
+                 \t<LUA_PATH>/kong/plugins/broken/handler.lua:1: in main chunk\n\
+                 \t[C]: at 0x",
         parse_error: "error loading module 'kong.plugins.broken.handler':\n\
-                <LUA_PATH>/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:\n\
-                \tno field package.preload['no.such.module']\n\tno file '<LUA_PATH>/no/such/module.lua'\n\
-                \tno file './no/such/module.lua'\n\tno file './no/such/module/init.lua'\n",
+                      <LUA_PATH>/kong/plugins/broken/handler.lua:1: module 'no.such.module' not \
+                      found:\n\tno field package.preload['no.such.module']\n\
+                      \tno file '<LUA_PATH>/no/such/module.lua'\n\
+                      \tno file './no/such/module.lua'\n\
+                      \tno file './no/such/module/init.lua'\n",
     },
     BrokenPlugin {
         name: "schema syntax error",
@@ -93,13 +115,17 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ("handler", VALID_HANDLER),
             ("schema", "return { name = \"broken\", fields = {\n"),
         ],
-        refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.schema':\n\
-                  error loading module 'kong.plugins.broken.schema' from file '<LUA_PATH>/kong/plugins/broken/schema.lua':\n\
-                  \t<LUA_PATH>/kong/plugins/broken/schema.lua:2: unexpected symbol near '<eof>'\nstack traceback:\n",
+        refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module \
+                  'kong.plugins.broken.schema':\n\
+                  error loading module 'kong.plugins.broken.schema' from file \
+                  '<LUA_PATH>/kong/plugins/broken/schema.lua':\n\
+                  \t<LUA_PATH>/kong/plugins/broken/schema.lua:2: unexpected symbol near '<eof>'\n\
+                  stack traceback:\n",
         frames: "\t<KONG_LUA>/kong/db/schema/plugin_loader.lua:18: in function 'load_subschema'\n\
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:281: in function 'load_plugin'\n",
-        parse_error: "error loading module 'kong.plugins.broken.schema':\nerror loading module 'kong.plugins.broken.schema' from \
-                file '<LUA_PATH>/kong/plugins/broken/schema.lua':\n",
+        parse_error: "error loading module 'kong.plugins.broken.schema':\n\
+                      error loading module 'kong.plugins.broken.schema' from file \
+                      '<LUA_PATH>/kong/plugins/broken/schema.lua':\n",
     },
     BrokenPlugin {
         name: "schema invalid",
@@ -107,12 +133,19 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ("handler", VALID_HANDLER),
             (
                 "schema",
-                "return { name = \"broken\", fields = { { config = { type = \"record\", fields = { { a = { type = \"strng\" } } } } } } }\n",
+                "return { name = \"broken\", fields = { { config = { type = \"record\", fields = { \
+                 { a = { type = \"strng\" } } } } } } }\n",
             ),
         ],
-        refusal: "[<STRATEGY>] schema violation (fields.1: {\n  fields = {\n    {\n      type = \"expected one of: ",
+        refusal: "[<STRATEGY>] schema violation (fields.1: {\n  \
+                  fields = {\n    \
+                  {\n      \
+                  type = \"expected one of: ",
         frames: "\"\n    }\n  }\n})\nstack traceback:\n\t[C]: in function 'assert'\n",
-        parse_error: "[declarative] schema violation (fields.1: {\n  fields = {\n    {\n      type = \"expected one of: ",
+        parse_error: "[declarative] schema violation (fields.1: {\n  \
+                      fields = {\n    \
+                      {\n      \
+                      type = \"expected one of: ",
     },
     BrokenPlugin {
         name: "no PRIORITY",
@@ -120,11 +153,15 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ("handler", "return { VERSION = \"1.0.0\" }\n"),
             ("schema", GOLDEN_SCHEMA),
         ],
-        refusal: "Plugin \"broken\" cannot be loaded because its PRIORITY field is not a valid integer number, got: \"nil\".\n\n\
-                  stack traceback:\n\t[C]: in function 'assert'\n",
+        refusal: "Plugin \"broken\" cannot be loaded because its PRIORITY field is not a valid \
+                  integer number, got: \"nil\".\n\n\
+                  stack traceback:\n\
+                  \t[C]: in function 'assert'\n",
         frames: "",
-        parse_error: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot be loaded because its PRIORITY \
-                field is not a valid integer number, got: \"nil\".\n\n\n  Run with",
+        parse_error: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot \
+                      be loaded because its PRIORITY field is not a valid integer number, got: \
+                      \"nil\".\n\n\n  \
+                      Run with",
     },
     BrokenPlugin {
         name: "no VERSION",
@@ -132,10 +169,12 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ("handler", "return { PRIORITY = 10 }\n"),
             ("schema", GOLDEN_SCHEMA),
         ],
-        refusal: "Plugin \"broken\" cannot be loaded because its VERSION field does not follow the \"x.y.z\" format, got: \"nil\".\n\n",
+        refusal: "Plugin \"broken\" cannot be loaded because its VERSION field does not follow the \
+                  \"x.y.z\" format, got: \"nil\".\n\n",
         frames: "",
-        parse_error: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot be loaded because its VERSION \
-                field does not follow the \"x.y.z\" format, got: \"nil\".\n",
+        parse_error: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot \
+                      be loaded because its VERSION field does not follow the \"x.y.z\" format, \
+                      got: \"nil\".\n",
     },
     BrokenPlugin {
         name: "handler returns nothing",
@@ -146,8 +185,10 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ),
             ("schema", GOLDEN_SCHEMA),
         ],
-        refusal: "<KONG_LUA>/kong/db/dao/plugins.lua:331: attempt to index local 'handler' (a boolean value)\n\
-                  stack traceback:\n\t<KONG_LUA>/kong/db/dao/plugins.lua:331: in function 'load_plugin_schemas'\n",
+        refusal: "<KONG_LUA>/kong/db/dao/plugins.lua:331: attempt to index local 'handler' (a \
+                  boolean value)\n\
+                  stack traceback:\n\
+                  \t<KONG_LUA>/kong/db/dao/plugins.lua:331: in function 'load_plugin_schemas'\n",
         frames: "",
         parse_error: "attempt to index local 'handler' (a boolean value)\n",
     },
@@ -158,10 +199,12 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
             ("schema", GOLDEN_SCHEMA),
             (
                 "daos",
-                "return { { name = \"broken_things\", primary_key = { \"id\" }, fields = { { id = { type = \"strng\" } } } } }\n",
+                "return { { name = \"broken_things\", primary_key = { \"id\" }, fields = { { id = \
+                 { type = \"strng\" } } } } }\n",
             ),
         ],
-        refusal: "schema of custom plugin entity 'broken.broken_things' is invalid: [<STRATEGY>] schema violation (fields.1: {\n  \
+        refusal: "schema of custom plugin entity 'broken.broken_things' is invalid: [<STRATEGY>] \
+                  schema violation (fields.1: {\n  \
                   type = \"expected one of: ",
         frames: "\"\n})\nstack traceback:\n",
         parse_error: "",
@@ -169,7 +212,8 @@ const BROKEN_PLUGINS: &[BrokenPlugin] = &[
 ];
 
 /// Frames of Kong's init that end every traceback.
-const INIT_FRAMES: &str = "\t<KONG_LUA>/kong/init.lua:708: in function 'init'\n\tinit_by_lua(nginx-kong.conf:44):3: in main chunk\n";
+const INIT_FRAMES: &str = "\t<KONG_LUA>/kong/init.lua:708: in function 'init'\n\
+    \tinit_by_lua(nginx-kong.conf:44):3: in main chunk\n";
 
 impl BrokenPlugin {
     /// The expected start of the error. Kong adds its own position unless the error has one.
@@ -213,6 +257,7 @@ fn assert_each_reload_is_refused(node: &Node, strategy: &str) {
             std::fs::remove_dir(node.lua_dir().join("kong/plugins/broken")).unwrap();
         }
 
+        // Neither of these commands loads plugins.
         let check = node.kong("check <CONF>");
         assert_eq!(check.code, 0, "{}", broken.name);
         assert_eq!(
@@ -374,8 +419,10 @@ fn names_in_the_list_are_used_verbatim() {
         ),
         (
             r#""bundled","golden""#,
-            "on plugin '\"bundled\"': \"bundled\" plugin is enabled but not installed;\nno plugin found; \
-             on plugin '\"golden\"': \"golden\" plugin is enabled but not installed;\nno plugin found\n",
+            "on plugin '\"bundled\"': \"bundled\" plugin is enabled but not installed;\n\
+             no plugin found; on plugin '\"golden\"': \"golden\" plugin is enabled but not \
+             installed;\n\
+             no plugin found\n",
         ),
     ] {
         node.set_conf("plugins", value);

@@ -1,5 +1,8 @@
 //! After a reload, old workers *drain*: they finish their open requests with the old code, and
 //! exit.
+//!
+//! The test plugin `golden` shows its version in a response header. The route `/a` answers
+//! "slow done" after the seconds in `?delay=`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -224,7 +227,13 @@ fn requests_reach_a_real_upstream_and_its_absence_is_a_502() {
         let mut head = vec![0; 4096];
         let length = stream.read(&mut head).unwrap();
         stream
-            .write_all(b"HTTP/1.1 201 Created\r\nX-Up: 1\r\nContent-Length: 2\r\nConnection: close\r\n\r\nup")
+            .write_all(
+                b"HTTP/1.1 201 Created\r\n\
+                         X-Up: 1\r\n\
+                         Content-Length: 2\r\n\
+                         Connection: close\r\n\r\n\
+                         up",
+            )
             .unwrap();
         String::from_utf8_lossy(&head[..length]).into_owned()
     });

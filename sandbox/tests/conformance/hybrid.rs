@@ -66,6 +66,8 @@ fn a_data_plane_that_lacks_a_configured_plugin_keeps_its_old_configuration() {
         "neither has the other's listeners"
     );
     wait_for_sync_status(&control, "normal");
+
+    // The control plane describes its data plane with the fields of a real Kong.
     let planes = control.get("/clustering/data-planes").json();
     let mut keys: Vec<&str> = planes["data"][0]
         .as_object()
@@ -76,7 +78,8 @@ fn a_data_plane_that_lacks_a_configured_plugin_keeps_its_old_configuration() {
     keys.sort_unstable();
     assert_eq!(
         keys.join(" "),
-        "cert_details config_hash hostname id ip labels last_seen rpc_capabilities sync_status ttl updated_at version"
+        "cert_details config_hash hostname id ip labels last_seen rpc_capabilities sync_status ttl \
+         updated_at version"
     );
 
     // Once it is configured, the data plane gets no change at all, not even a new route.

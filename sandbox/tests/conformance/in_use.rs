@@ -1,5 +1,8 @@
 //! Taking a plugin out of `plugins` while it is still configured: Kong refuses a reload, and a
 //! restart leaves the node down.
+//!
+//! The test plugin `golden` shows its version and its configured value in a response header. In
+//! commands and logs, placeholders such as `<CONF>` stand for the node's paths.
 
 use crate::node::{Datastore, EMPTY_CONFIG, Node, ONE_ROUTE_CONFIG};
 
@@ -10,12 +13,16 @@ fn a_plugin_in_use_cannot_be_dropped_on_a_database() {
     // Disabled rows count too.
     node.create("/plugins", r#"{"name":"golden","enabled":false}"#);
 
+    // Only the master notices the mistake, and its old workers keep the plugin.
     node.set_conf("plugins", "bundled");
     assert_eq!(node.kong("check <CONF>").code, 0);
     assert_eq!(node.kong("prepare -c <CONF> -p <PREFIX>").code, 0);
-    let expected_error = "init_by_lua error: <KONG_LUA>/kong/init.lua:743: error building initial plugins: golden plugin is in use \
-                 but not enabled\nstack traceback:\n\t[C]: in function 'error'\n\t<KONG_LUA>/kong/init.lua:743: in function \
-                 'init'\n\tinit_by_lua(nginx-kong.conf:44):3: in main chunk\n";
+    let expected_error = "init_by_lua error: <KONG_LUA>/kong/init.lua:743: error building initial \
+        plugins: golden plugin is in use but not enabled\n\
+        stack traceback:\n\
+        \t[C]: in function 'error'\n\
+        \t<KONG_LUA>/kong/init.lua:743: in function 'init'\n\
+        \tinit_by_lua(nginx-kong.conf:44):3: in main chunk\n";
     let log = node.reload_expecting_refusal();
     assert!(log.contains(expected_error), "{log}");
     assert!(node.has_loaded("golden"));
@@ -25,6 +32,7 @@ fn a_plugin_in_use_cannot_be_dropped_on_a_database() {
         serde_json::json!(["golden"])
     );
 
+    // A restart stops Kong, which then cannot start.
     let output = node.kong("restart -c <CONF>");
     assert_eq!(output.code, 1);
     assert_eq!(output.stdout, "Kong stopped\n");
@@ -45,9 +53,13 @@ fn a_plugin_in_a_declarative_file_cannot_be_dropped() {
     assert_eq!(node.golden_header().as_deref(), Some("golden 1.0.0 one"));
 
     node.set_conf("plugins", "bundled");
-    let expected_error = "init_by_lua error: <KONG_LUA>/kong/init.lua:731: error parsing declarative config file <TMP>/config.yml:\n\
-                 in 'plugins':\n  - in entry 1 of 'plugins':\n    in 'name': plugin 'golden' not enabled; add it to the \
-                 'plugins' configuration property\nstack traceback:\n\t[C]: in function 'error'\n";
+    let expected_error = "init_by_lua error: <KONG_LUA>/kong/init.lua:731: error parsing \
+        declarative config file <TMP>/config.yml:\n\
+        in 'plugins':\n  \
+        - in entry 1 of 'plugins':\n    \
+        in 'name': plugin 'golden' not enabled; add it to the 'plugins' configuration property\n\
+        stack traceback:\n\
+        \t[C]: in function 'error'\n";
     let log = node.reload_expecting_refusal();
     assert!(log.contains(expected_error), "{log}");
     assert_eq!(node.golden_header().as_deref(), Some("golden 1.0.0 one"));
@@ -73,8 +85,9 @@ fn a_kept_configuration_that_uses_a_dropped_plugin_breaks_the_workers() {
     );
     node.wait_until("the workers complain", || {
         node.log().contains(
-            "worker initialization error: failed to initialize declarative config: error building initial plugins \
-             iterator: golden plugin is in use but not enabled; this node must be restarted",
+            "worker initialization error: failed to initialize declarative config: error building \
+             initial plugins iterator: golden plugin is in use but not enabled; this node must be \
+             restarted",
         )
     });
 }

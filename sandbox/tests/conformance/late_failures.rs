@@ -1,4 +1,7 @@
 //! Plugins that load and fail later: in init_worker, in the Admin API, in a request.
+//!
+//! The plugin under test is called `broken`. In commands and logs, placeholders such as
+//! `<LUA_PATH>` stand for the node's paths.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -40,15 +43,18 @@ fn a_throwing_init_worker_leaves_only_log_lines() {
         let cause = "failed to execute the \"init_worker\" handler for plugin \"broken\": \
                          <LUA_PATH>/kong/plugins/broken/handler.lua:2: boom in init_worker";
         let init_error = format!(
-            "init_worker(): worker initialization error: {cause}; this node must be restarted, context: init_worker_by_lua*"
+            "init_worker(): worker initialization error: {cause}; this node must be restarted, \
+             context: init_worker_by_lua*"
         );
         node.wait_until("both workers have complained", || {
             node.log().matches(&init_error).count() >= 2
         });
         assert!(node.has_loaded("broken"), "it is listed all the same");
 
+        // Kong serves requests all the same, and logs an alert for each.
         let alert = format!(
-            "unsafe request processing due to earlier initialization errors; this node must be restarted ({cause})"
+            "unsafe request processing due to earlier initialization errors; this node must be \
+             restarted ({cause})"
         );
         node.wait_until("requests are called unsafe", || {
             node.get("/").status == 200 && node.log().contains(&alert)
@@ -87,13 +93,15 @@ fn a_throwing_api_takes_the_whole_admin_api_down() {
 
         let log = node.log();
         assert!(log.contains(
-            "lua entry thread aborted: runtime error: <KONG_LUA>/kong/tools/module.lua:29: error loading module \
-             'kong.plugins.broken.api':\n<LUA_PATH>/kong/plugins/broken/api.lua:1: boom in api.lua\n"
+            "lua entry thread aborted: runtime error: <KONG_LUA>/kong/tools/module.lua:29: error \
+             loading module 'kong.plugins.broken.api':\n\
+             <LUA_PATH>/kong/plugins/broken/api.lua:1: boom in api.lua\n"
         ), "{log}");
         node.wait_until("later requests find the module half loaded", || {
             node.get("/");
             node.log().contains(
-                "<OPENRESTY>/lualib/resty/core/base.lua:80: loop or previous error loading module 'kong.api'",
+                "<OPENRESTY>/lualib/resty/core/base.lua:80: loop or previous error loading module \
+                 'kong.api'",
             )
         });
     });

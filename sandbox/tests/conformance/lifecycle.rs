@@ -149,7 +149,8 @@ fn a_restart_without_a_file_comes_up_with_kongs_defaults() {
     assert_eq!(
         output.stderr,
         cli_error(
-            "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection refused"
+            "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection \
+             refused"
         )
     );
     assert_eq!(node.kong_env_line("database").as_deref(), Some("postgres"));
@@ -170,7 +171,8 @@ fn bad_settings_are_refused_and_unknown_ones_are_not() {
     assert_eq!(output.stdout, "configuration at <CONF> is valid\n");
 
     node.set_conf("log_level", "nonsense");
-    let message = "log_level has an invalid value: 'nonsense' (debug, info, notice, warn, error, crit, alert, emerg)";
+    let message = "log_level has an invalid value: 'nonsense' (debug, info, notice, warn, error, \
+                   crit, alert, emerg)";
     let output = node.kong("start -c <CONF>");
     assert_eq!(output.code, 1);
     assert_eq!(output.stderr, cli_error(message));

@@ -6,6 +6,7 @@ use crate::node::{Datastore, EMPTY_CONFIG, Node, send_signal};
 
 /// Whether each way of loading a plugin accepts a statement at the top level of its handler.
 struct Verdicts {
+    /// `kong config parse`.
     parse: bool,
     start: bool,
     reload: bool,
@@ -260,8 +261,13 @@ fn a_typical_plugin_loads_validates_and_runs() {
     assert_eq!(
         entity["config"],
         serde_json::json!({
-            "request_header": "Hello-World", "response_header": "Bye-World", "ttl": 600, "url": null,
-            "limits": {"a": 1.5}, "inner": {"on": true}, "hosts": ["a.b"],
+            "request_header": "Hello-World",
+            "response_header": "Bye-World",
+            "ttl": 600,
+            "url": null,
+            "limits": {"a": 1.5},
+            "inner": {"on": true},
+            "hosts": ["a.b"],
         })
     );
 
@@ -293,7 +299,8 @@ fn a_typical_plugin_loads_validates_and_runs() {
         ),
         (
             r#"{"request_header":"a b"}"#,
-            "schema violation (config.request_header: bad header name 'a b', allowed characters are A-Z, a-z, 0-9, '_', and '-')",
+            "schema violation (config.request_header: bad header name 'a b', allowed characters \
+             are A-Z, a-z, 0-9, '_', and '-')",
         ),
         (
             r#"{"hosts":["ok","b d"]}"#,
@@ -305,8 +312,9 @@ fn a_typical_plugin_loads_validates_and_runs() {
         ),
         (
             r#"{"request_header":"x","response_header":"x"}"#,
-            "schema violation (config.@entity: {\n  \"values of these fields must be distinct: 'request_header', \
-             'response_header'\"\n})",
+            "schema violation (config.@entity: {\n  \
+             \"values of these fields must be distinct: 'request_header', 'response_header'\"\n\
+             })",
         ),
     ] {
         let refused = node.post(

@@ -12,7 +12,8 @@ const WITH_TEARDOWN: &str = r#"return { postgres = {
   teardown = function(connector) assert(connector:query("UPDATE migr_things SET size = 0")) end,
 } }"#;
 
-/// Writes `golden` with these migrations and lists it. `names` is the content of its Lua list.
+/// Writes the test plugin `golden` with these migrations, and lists it in kong.conf. `names` is the
+/// content of the Lua table in its `migrations/init.lua`.
 fn add_plugin_with_migrations(node: &Node, names: &str, migrations: &[(&str, &str)]) {
     let lua = node.lua_dir();
     // Kong needs the second pattern to find `migrations/init.lua`.
@@ -39,6 +40,7 @@ fn a_node_keeps_its_configuration_until_new_migrations_have_run() {
     node.reload_and_wait();
     assert_eq!(node.kong("migrations list -c <CONF>").code, 0);
 
+    // A migration that has not run makes the master refuse the reload.
     add_plugin_with_migrations(
         &node,
         r#""000_base_golden""#,
@@ -59,6 +61,7 @@ fn a_node_keeps_its_configuration_until_new_migrations_have_run() {
     );
     assert!(!node.has_loaded("golden"));
 
+    // Once it has run, the plugin loads.
     let up = node.kong("migrations up -c <CONF>");
     assert_eq!(up.code, 0, "{up:?}");
     assert!(

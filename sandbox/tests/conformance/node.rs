@@ -531,7 +531,11 @@ pub fn http(
     // HTTP/1.0, so that the answer is neither chunked nor kept alive.
     write!(
         stream,
-        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.0\r\n\
+         Host: {address}\r\n\
+         Content-Type: {kind}\r\n\
+         Content-Length: {}\r\n\r\n\
+         {body}",
         body.len()
     )?;
 

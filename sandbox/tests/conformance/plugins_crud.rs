@@ -1,4 +1,5 @@
-//! Plugin entities through the Admin API: create, read, change, replace, delete, list.
+//! Creates, reads, changes, deletes and lists plugin entities through the stand-in's Admin API.
+//! Statuses, error codes and messages are those of a real Kong. `golden` is the test plugin.
 
 use serde_json::{Value, json};
 
@@ -43,8 +44,14 @@ fn an_entity_shows_every_field() {
     assert_eq!(
         entity,
         json!({
-            "name": "golden", "instance_name": null, "service": null, "route": null, "consumer": null, "enabled": true,
-            "tags": ["t1", "managed"], "config": {"value": "global", "limit": null, "mode": null},
+            "name": "golden",
+            "instance_name": null,
+            "service": null,
+            "route": null,
+            "consumer": null,
+            "enabled": true,
+            "tags": ["t1", "managed"],
+            "config": {"value": "global", "limit": null, "mode": null},
             "protocols": ["grpc", "grpcs", "http", "https"],
         })
     );
@@ -83,7 +90,8 @@ fn a_second_entity_with_the_same_scope_or_instance_name_is_refused() {
     assert_eq!(
         duplicate.json()["message"],
         format!(
-            "UNIQUE violation detected on '{{consumer=null,name=\"golden\",route=null,service={{id=\"{parent}\"}}}}'"
+            "UNIQUE violation detected on \
+             '{{consumer=null,name=\"golden\",route=null,service={{id=\"{parent}\"}}}}'"
         )
     );
     let route = node.post(
@@ -182,7 +190,8 @@ fn patch_merges_the_configuration() {
     assert_eq!(renamed.status, 400);
     assert_eq!(
         renamed.json()["message"],
-        "3 schema violations (config.limit: unknown field; config.mode: unknown field; config.value: unknown field)"
+        "3 schema violations (config.limit: unknown field; config.mode: unknown field; \
+         config.value: unknown field)"
     );
     assert_eq!(
         node.send(
@@ -217,7 +226,11 @@ fn put_replaces_or_creates_under_the_given_id() {
     assert_eq!(put.status, 200);
     assert_eq!(
         put.json()["config"],
-        json!({"generator": "uuid#counter", "header_name": "Kong-Request-ID", "echo_downstream": false})
+        json!({
+            "generator": "uuid#counter",
+            "header_name": "Kong-Request-ID",
+            "echo_downstream": false,
+        })
     );
     assert_eq!(
         node.send(
@@ -237,6 +250,7 @@ fn put_replaces_or_creates_under_the_given_id() {
     assert_eq!(id(&restored.json()), id(&created));
     assert_eq!(restored.json()["created_at"], created["created_at"]);
 
+    // A service that does not exist is a foreign key violation, which has the code 4.
     let orphan = node.send(
         "PUT",
         new_path,
@@ -317,6 +331,7 @@ fn lists_come_in_pages() {
         "no filter by name"
     );
 
+    // Invalid sizes and offsets are refused.
     for (size, message) in [
         ("1001", "size must be an integer between 1 and 1000"),
         ("0", "size must be an integer between 1 and 1000"),

@@ -1,4 +1,7 @@
-//! Which commands rewrite the prefix of a running node, and with what.
+//! Checks which `kong` commands rewrite the prefix of a running node, and with what.
+//!
+//! The master reads its settings from `.kong_env` in the prefix, not from kong.conf. `golden` is a
+//! working test plugin; `absent` has no files, so a reload that lists it fails.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +31,7 @@ fn only_prepare_and_reload_rewrite_a_running_prefix() {
     let before = generated_files(&node);
     node.set_conf("plugins", "bundled,golden,absent");
 
+    // These commands write nothing.
     for line in [
         "check <CONF>",
         "config parse <TMP>/config.yml -c <CONF> -p <PREFIX>",
@@ -39,6 +43,7 @@ fn only_prepare_and_reload_rewrite_a_running_prefix() {
         assert_eq!(generated_files(&node), before, "{line}");
     }
 
+    // `prepare` writes the new list, and a refused reload leaves it there.
     assert_eq!(node.kong("prepare -c <CONF> -p <PREFIX>").code, 0);
     assert_eq!(
         node.kong_env_line("plugins").as_deref(),
@@ -86,6 +91,7 @@ fn a_hup_loads_new_code_but_no_new_settings() {
 #[test]
 fn a_key_deleted_from_the_file_survives_a_reload_but_not_a_prepare() {
     Node::on_each_datastore(|node| {
+        // A reload merges kong.conf over `.kong_env`, so the deleted key keeps its value.
         node.unset_conf("plugins");
         node.reload_and_wait();
         assert!(node.has_loaded("golden"));

@@ -1,5 +1,8 @@
 //! The ways to test a configuration beside a running node: `kong config parse`, and a second Kong
 //! in a scratch prefix.
+//!
+//! `golden` is a working test plugin, and `absent` has no files. In commands, `<CONF>` is the
+//! node's kong.conf and `<TMP>` its temporary directory.
 
 use crate::node::{Datastore, EMPTY_CONFIG, Node, cli_error};
 
@@ -32,12 +35,17 @@ fn config_parse_reports_a_bad_file_by_its_place() {
     for (text, message) in [
         (
             "plugins:\n- name: golden\n  config:\n    limit: 99\n",
-            "in 'plugins':\n  - in entry 1 of 'plugins':\n    in 'config':\n      in 'limit': value should be between 1 and 10\n",
+            "in 'plugins':\n  \
+             - in entry 1 of 'plugins':\n    \
+             in 'config':\n      \
+             in 'limit': value should be between 1 and 10\n",
         ),
         (
             "plugins:\n- name: ondisk\n",
-            "in 'plugins':\n  - in entry 1 of 'plugins':\n    in 'name': plugin 'ondisk' not enabled; add it to the 'plugins' \
-             configuration property\n",
+            "in 'plugins':\n  \
+             - in entry 1 of 'plugins':\n    \
+             in 'name': plugin 'ondisk' not enabled; add it to the 'plugins' configuration \
+             property\n",
         ),
         (
             "services:\n- name: s1\n  url: http://127.0.0.1\n  bogus: 1\n",
@@ -67,6 +75,7 @@ return H
     scratch.write_handler("noisy", handler);
     scratch.set_conf("plugins", "bundled,noisy");
 
+    // The second Kong reveals the error in `init_worker`, and the running node is not affected.
     scratch.start();
     scratch.assert_readiness(
         503,

@@ -5,6 +5,8 @@ use crate::node::{
 };
 
 const NO_CONFIGURATION: &str = "no configuration available (empty configuration present)";
+/// Kong's error code for an invalid declarative configuration.
+const INVALID_DECLARATIVE_CONFIG: u64 = 14;
 
 #[test]
 fn only_a_good_reload_brings_readiness_back() {
@@ -12,6 +14,7 @@ fn only_a_good_reload_brings_readiness_back() {
     node.assert_readiness(200, "ready");
     node.reload_and_wait();
 
+    // The plugin `absent` has no files, so this reload fails.
     node.set_conf("plugins", "bundled,golden,absent");
     node.reload_expecting_refusal();
     node.assert_readiness(
@@ -61,7 +64,10 @@ fn an_empty_configuration_is_not_ready_until_one_is_posted_and_kept() {
 
     let refused = node.post_config("a: [");
     assert_eq!(refused.status, 400);
-    assert_eq!(refused.json()["code"].as_u64(), Some(14));
+    assert_eq!(
+        refused.json()["code"].as_u64(),
+        Some(INVALID_DECLARATIVE_CONFIG)
+    );
 }
 
 #[test]
@@ -74,7 +80,10 @@ fn files_that_do_not_parse_are_refused_by_the_master() {
     .unwrap();
     let log = node.reload_expecting_refusal();
     assert!(
-        log.contains("init.lua:731: error parsing declarative config file <TMP>/config.yml:\nfailed parsing declarative configuration: "),
+        log.contains(
+            "init.lua:731: error parsing declarative config file <TMP>/config.yml:\n\
+                      failed parsing declarative configuration: "
+        ),
         "{log}"
     );
 
@@ -98,7 +107,8 @@ fn settings_that_nginx_refuses_are_seen_by_the_command() {
     assert_eq!(output.code, 1);
     assert!(
         output.stderr.starts_with(
-            "Error: nginx configuration is invalid (exit code 1):\nnginx: [emerg] unknown directive \"no_such_directive\" in <PREFIX>/nginx-kong.conf:"
+            "Error: nginx configuration is invalid (exit code 1):\n\
+             nginx: [emerg] unknown directive \"no_such_directive\" in <PREFIX>/nginx-kong.conf:"
         ),
         "{}",
         output.stderr
@@ -125,6 +135,8 @@ fn settings_that_nginx_refuses_are_seen_by_the_command() {
 fn listeners_move_with_a_reload_unless_their_address_is_taken() {
     let node = Node::dbless();
     let other = Node::dbless();
+
+    // The other node holds this address.
     node.set_conf("proxy_listen", &format!("{}:8000", other.ip));
     let log_offset = node.log().len();
     node.reload();
@@ -134,6 +146,7 @@ fn listeners_move_with_a_reload_unless_their_address_is_taken() {
     assert_eq!(node.readiness().status, 503);
     assert_eq!(node.proxy("/a").status, 200, "the old socket is kept");
 
+    // With a free address, the reload moves the listener.
     node.set_conf("proxy_listen", &format!("{}:8000", node.ip));
     node.set_conf("admin_listen", &format!("{}:9001", node.ip));
     node.reload();

@@ -1,4 +1,4 @@
-//! Sends the requests of a recording and compares the answers.
+//! Replays requests that were recorded from a real Kong's Admin API, and compares the answers.
 //!
 //! A recording lists requests, `> POST /plugins` and `> BODY`, each with its answer, `< HTTP 201`
 //! and the body. Ids that the server chose, times, and the order of keys may differ.
@@ -121,8 +121,8 @@ fn is_id(text: &str) -> bool {
         .is_match(text)
 }
 
-/// The keys that are compared, sorted. In schemas, Kong adds `len_min` and `required` when it first
-/// uses a definition, so these can differ between runs.
+/// The keys that are compared, sorted. In schemas, Kong adds `len_min = 1`, and `required` on the
+/// elements of a list, when it first uses a definition. So these can differ between runs.
 fn compared_keys(map: &Map<String, Value>) -> Vec<&str> {
     let is_element = map.contains_key("one_of") && !map.contains_key("default");
     let is_compared = |key: &str| match key {

@@ -38,6 +38,7 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
         ]
     );
 
+    // The plugins in use and the loaded ones. `golden` is the test plugin of every node.
     let plugins = &root["plugins"];
     assert_eq!(
         plugins["enabled_in_cluster"],
@@ -55,6 +56,7 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
         assert_eq!(available[name]["priority"], priority, "{name}");
     }
 
+    // The settings, with their types.
     let conf = &root["configuration"];
     for (key, value) in [
         ("database", json!("postgres")),

@@ -231,8 +231,9 @@ const SCENARIOS: &[(&str, Coverage)] = &[
     (
         "61-pg-start-run-migrations.txt",
         Untested(
-            "its subjects are `kong start --run-migrations`, which the agent never calls, and the lock that makes one of two \
-             `kong migrations up` give way: the stand-in ignores the option and has no such lock",
+            "its subjects are `kong start --run-migrations`, which the agent never calls, and the \
+             lock that makes one of two `kong migrations up` give way: the stand-in ignores the \
+             option and has no such lock",
         ),
     ),
     (

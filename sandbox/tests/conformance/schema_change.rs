@@ -195,7 +195,8 @@ fn a_declarative_file_that_a_new_schema_rejects_fails_the_reload() {
     assert_eq!(output.code, 1);
     assert_eq!(output.stdout, "Kong stopped\n");
     let error = format!(
-        "Error: <KONG_LUA>/kong/cmd/start.lua:99: nginx: [error] {}\n\n  Run with --v (verbose) or --vv (debug) for more details\n",
+        "Error: <KONG_LUA>/kong/cmd/start.lua:99: nginx: [error] {}\n\n  \
+         Run with --v (verbose) or --vv (debug) for more details\n",
         init_error("limit", "value should be between 1 and 3")
     );
     assert_eq!(output.stderr, error);

@@ -72,6 +72,8 @@ fn refused_starts_read_as_recorded() {
         let Some(recorded) = recorded_start(&recording) else {
             continue;
         };
+
+        // Start the stand-in with the same broken plugin.
         let node = Node::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
         let modules = modules(&recording);
         let modules: Vec<(&str, &str)> = modules
@@ -88,6 +90,8 @@ fn refused_starts_read_as_recorded() {
         );
         compared += 1;
     }
+
+    // A change in the recordings' format must not make the loop skip them all.
     assert!(
         compared >= 10,
         "only {compared} recordings of refused starts"

@@ -2,7 +2,8 @@
 
 use crate::node::{Datastore, Node, kill_worker};
 
-const REBUILD_ERROR: &str = "could not rebuild plugins iterator via timer: golden plugin is in use but not enabled, context: ngx.timer";
+const REBUILD_ERROR: &str = "could not rebuild plugins iterator via timer: golden plugin is in use \
+    but not enabled, context: ngx.timer";
 
 #[test]
 fn a_node_that_lacks_a_plugin_in_use_takes_no_plugin_change_at_all() {
@@ -18,6 +19,7 @@ fn a_node_that_lacks_a_plugin_in_use_takes_no_plugin_change_at_all() {
     node_a.wait_until("A applies the plugin", || {
         node_a.golden_header().as_deref() == Some("golden 1.0.0 hi")
     });
+    // Each of B's two workers logs the error at every attempt to rebuild.
     node_b.wait_until("both workers of B are stuck", || {
         node_b.log().matches(REBUILD_ERROR).count() >= 4
     });
@@ -53,8 +55,8 @@ fn a_node_that_lacks_a_plugin_in_use_takes_no_plugin_change_at_all() {
     kill_worker(worker);
     node_b.wait_until("the new worker complains", || {
         node_b.log().contains(
-            "init_worker(): worker initialization error: failed to build the plugins iterator: golden plugin is in use but \
-             not enabled; this node must be restarted",
+            "init_worker(): worker initialization error: failed to build the plugins iterator: \
+             golden plugin is in use but not enabled; this node must be restarted",
         )
     });
     assert_eq!(node_b.readiness().status, 200);

@@ -65,8 +65,10 @@ fn run_verbose(node: &Node, line: &str) -> String {
 #[test]
 fn verbose_lines_have_their_level() {
     let node = Node::dbless();
-    let versions = "[verbose] Kong: 3.9.1\n[debug] ngx_lua: 10026\n[debug] nginx: 1025003\n[debug] Lua: LuaJIT \
-                    2.1-20231117\n";
+    let versions = "[verbose] Kong: 3.9.1\n\
+        [debug] ngx_lua: 10026\n\
+        [debug] nginx: 1025003\n\
+        [debug] Lua: LuaJIT 2.1-20231117\n";
 
     let reload = run_verbose(&node, "reload -c <CONF> -p <PREFIX> --vv");
     assert!(
@@ -75,8 +77,9 @@ fn verbose_lines_have_their_level() {
         )),
         "{reload}"
     );
-    let end = "[debug] sending signal to pid at: <PREFIX>/pids/nginx.pid\n[debug] reloading nginx: \
-               <OPENRESTY>/nginx/sbin/nginx -p <PREFIX> -c nginx.conf -s reload\n[info] Kong reloaded\n";
+    let end = "[debug] sending signal to pid at: <PREFIX>/pids/nginx.pid\n\
+               [debug] reloading nginx: <OPENRESTY>/nginx/sbin/nginx -p <PREFIX> -c nginx.conf -s \
+               reload\n[info] Kong reloaded\n";
     assert!(reload.ends_with(end), "{reload}");
     for line in [
         "anonymous_reports = false",
@@ -94,13 +97,16 @@ fn verbose_lines_have_their_level() {
 
     let check = run_verbose(&node, "check <CONF> --vv");
     let start = format!(
-        "{versions}[verbose] reading config file at <CONF>\n[debug] reading environment variables\n[verbose] prefix in use: \
-         <PREFIX>\n"
+        "{versions}[verbose] reading config file at <CONF>\n\
+         [debug] reading environment variables\n\
+         [verbose] prefix in use: <PREFIX>\n"
     );
     assert!(check.starts_with(&start), "{check}");
     assert!(
         check.ends_with("[info] configuration at <CONF> is valid\n"),
         "{check}"
     );
+
+    // `--v` leaves out the debug lines: three verbose ones and the result remain.
     assert_eq!(run_verbose(&node, "check <CONF> --v").lines().count(), 4);
 }

@@ -97,7 +97,12 @@ struct Args {
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
     /// Numbers of agents. fanout measures with each of them, dashboard with the largest.
-    #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000], value_parser = at_least(10))]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_values_t = [1_000, 10_000],
+        value_parser = at_least(10)
+    )]
     agents: Vec<usize>,
     /// Number of nodes for plan.
     #[arg(long, default_value_t = 10_000, value_parser = at_least(10))]
@@ -120,7 +125,8 @@ fn main() -> ExitCode {
     let args = Args::parse();
     if let Err(why) = choose_kctl(args.kctl.as_deref()) {
         eprintln!(
-            "bench: {why}; build it with `cargo build --profile dist --workspace --bin kctl`, or give --kctl PATH"
+            "bench: {why}; build it with `cargo build --profile dist --workspace --bin kctl`, or \
+             give --kctl PATH"
         );
         return ExitCode::from(2);
     }

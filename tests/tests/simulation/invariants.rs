@@ -6,7 +6,7 @@
 //! - I7: steps begin in order, and a barrier passes only if its condition is true on the nodes.
 //! - I8 and I15: an agent's spec and its registered start never go back.
 //! - I9: an abort re-creates the entities.
-//! - The *Admin API fence*: no entity exists once the nodes with an Admin API have dropped a plugin.
+//! - The *Admin API fence*: no entity exists once every Admin API has dropped the plugin.
 //! - The *unload barrier*: no entity and no old worker is left before files are deleted.
 //! - The *purge barrier*: no node has anything of the plugin when its removal succeeds.
 //!

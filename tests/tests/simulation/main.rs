@@ -285,7 +285,8 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
     let least = fewest_events.unwrap_or_default();
     let seconds = started_at.elapsed().as_secs_f64();
     println!(
-        "{schedules} schedules in {seconds:.1} s ({:.0} a second), {} events each on average, {least} at least",
+        "{schedules} schedules in {seconds:.1} s ({:.0} a second), {} events each on average, \
+         {least} at least",
         schedules as f64 / seconds,
         events / schedules
     );

@@ -173,8 +173,8 @@ impl World {
             .map(|(id, n)| format!("{id}: {:?}", n.machine));
         let down_nodes: Vec<_> = down_nodes.collect();
         format!(
-            "{:?}, live {live:?}, waiting on {waiting:?}, nodes wait {node_reasons:?}, {mismatches:?}, \
-             down {down_nodes:?}",
+            "{:?}, live {live:?}, waiting on {waiting:?}, nodes wait {node_reasons:?}, \
+             {mismatches:?}, down {down_nodes:?}",
             self.config_mismatch()
         )
     }

@@ -266,7 +266,7 @@ impl World {
         self.nodes.insert(id, node);
     }
 
-    /// What the invariants see. It takes single fields, so that `checker` can be borrowed beside it.
+    /// What the invariants see. It takes single fields, so that `checker` stays borrowable.
     pub fn snapshot<'a>(
         cluster: &'a ClusterState,
         nodes: &'a BTreeMap<NodeId, Node>,

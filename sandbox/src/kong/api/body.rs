@@ -55,30 +55,34 @@ pub fn parse_form(text: &str) -> Value {
 /// Stores `value` under a dotted `key`. A key that has brackets, or is repeated, becomes a list.
 fn insert(root: &mut Value, key: &str, value: String) {
     let mut parent = root;
-    let parts: Vec<&str> = key.split('.').collect();
-    for (depth, part) in parts.iter().enumerate() {
+    let mut parts = key.split('.').peekable();
+    while let Some(part) = parts.next() {
         let (name, is_list) = match part.split_once('[') {
             Some((name, _)) => (name, true),
-            None => (*part, false),
+            None => (part, false),
         };
+        // An earlier key has put a value here, as in `a=1&a.b=2`.
         let Some(fields) = parent.as_object_mut() else {
             return;
         };
-        if depth + 1 == parts.len() {
-            let slot = fields
-                .entry(name)
-                .or_insert(if is_list { json!([]) } else { Value::Null });
-            match slot {
-                Value::Array(items) => items.push(Value::String(value)),
-                earlier @ Value::Null => *earlier = Value::String(value),
-                earlier => {
-                    let first = earlier.take();
-                    *earlier = json!([first, value]);
-                }
-            }
-            return;
+
+        if parts.peek().is_none() {
+            let empty = if is_list { json!([]) } else { Value::Null };
+            return add_value(fields.entry(name).or_insert(empty), value);
         }
         parent = fields.entry(name).or_insert_with(|| json!({}));
+    }
+}
+
+/// Sets an empty field, or appends to one that has a value.
+fn add_value(field: &mut Value, value: String) {
+    match field {
+        Value::Array(items) => items.push(Value::String(value)),
+        Value::Null => *field = Value::String(value),
+        _ => {
+            let first = field.take();
+            *field = json!([first, value]);
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use http::Method;
 use serde_json::{Map, Value, json};
 
 use super::{Answer, body, crud};
-use crate::kong::db::{ApiError, KINDS};
+use crate::kong::db::{ApiError, KINDS, ParseError};
 use crate::kong::lua::Refusal;
 use crate::kong::lua::host::parse_config;
 use crate::kong::nginx::Incoming;
@@ -76,6 +76,8 @@ fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
     } else {
         Value::Null
     };
+
+    // The fields of the body are the configuration itself.
     if form.get("_format_version").is_some() {
         return Ok(PostedConfig {
             text: raw,
@@ -93,12 +95,14 @@ fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
     }
 }
 
+/// Handles `POST /config`, and answers with the new entities.
 fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
     let query = body::parse_form(request.parts.uri.query().unwrap_or_default());
     let PostedConfig {
         text,
         can_check_hash,
     } = read_posted_config(request)?;
+    // With `check_hash=1`, Kong skips a configuration that it has already.
     if can_check_hash
         && query["check_hash"] == "1"
         && node.store().read()?.hash == encoding::md5(text.as_bytes())
@@ -106,27 +110,8 @@ fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
         return Ok((304, Value::Null));
     }
 
-    let flatten_option = query["flatten_errors"]
-        .as_str()
-        .unwrap_or_default()
-        .to_lowercase();
-    let should_flatten =
-        version::since(3, 2, 0) && ["1", "true", "on", "yes"].contains(&flatten_option.as_str());
-    let parsed = parse_config(node.engine.lua(), &text).map_err(|mut error| {
-        if error.is_thrown {
-            return crud::to_api_error(Refusal::Thrown(error.text));
-        }
-        let entities = if should_flatten {
-            error.flatten()
-        } else {
-            None
-        };
-        let mut answer = ApiError::invalid_declarative(error.message(), error.fields());
-        if let Some(entities) = entities {
-            answer.body["flattened_errors"] = entities;
-        }
-        answer
-    })?;
+    let parsed =
+        parse_config(node.engine.lua(), &text).map_err(|error| to_api_error(*error, &query))?;
 
     let mut entities_by_kind = Map::new();
     for (kind, table) in &parsed.entities {
@@ -140,4 +125,32 @@ fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
     }
     node.replace(parsed)?;
     Ok((201, Value::Object(entities_by_kind)))
+}
+
+/// Kong's answer to an invalid configuration.
+fn to_api_error(mut error: ParseError, query: &Value) -> ApiError {
+    if error.is_thrown {
+        return crud::to_api_error(Refusal::Thrown(error.text));
+    }
+
+    // This comes first, because it takes the errors of entities out of the message and the fields.
+    let flattened = if should_flatten_errors(query) {
+        error.flatten()
+    } else {
+        None
+    };
+    let mut answer = ApiError::invalid_declarative(error.message(), error.fields());
+    if let Some(flattened) = flattened {
+        answer.body["flattened_errors"] = flattened;
+    }
+    answer
+}
+
+/// Whether the query asks for a flat list of the invalid entities, which Kong has since 3.2.
+fn should_flatten_errors(query: &Value) -> bool {
+    let option = query["flatten_errors"]
+        .as_str()
+        .unwrap_or_default()
+        .to_lowercase();
+    version::since(3, 2, 0) && ["1", "true", "on", "yes"].contains(&option.as_str())
 }

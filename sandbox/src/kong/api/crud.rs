@@ -17,7 +17,7 @@ use crate::kong::lua::{EntityInput, Refusal};
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
-/// The collection a path segment names, with the field by which a child refers to it.
+/// The kind of entity that a path segment names, and the field by which others refer to one.
 fn kind_of(segment: &str) -> Option<(&'static str, &'static str)> {
     Some(match segment {
         "services" => ("services", "service"),
@@ -207,15 +207,7 @@ impl Target<'_> {
         if self.path == "/consumers"
             && let Some(custom_id) = args["custom_id"].as_str()
         {
-            if custom_id.is_empty() {
-                return Err(ApiError::plain(400, "custom_id must be an unempty string"));
-            }
-            let data = read(self.node)?;
-            let found: Vec<&Value> = data
-                .all(self.kind)
-                .filter(|row| row["custom_id"] == custom_id)
-                .collect();
-            return Ok((200, json!({"data": found, "next": null})));
+            return self.list_by_custom_id(custom_id);
         }
 
         let scope: Scope<'_> = self
@@ -229,6 +221,19 @@ impl Target<'_> {
         Ok((200, page.answer(&self.path, next_query)))
     }
 
+    /// `GET /consumers?custom_id=…`, which has no pages.
+    fn list_by_custom_id(&self, custom_id: &str) -> Answer {
+        if custom_id.is_empty() {
+            return Err(ApiError::plain(400, "custom_id must be an unempty string"));
+        }
+        let data = read(self.node)?;
+        let found: Vec<&Value> = data
+            .all(self.kind)
+            .filter(|row| row["custom_id"] == custom_id)
+            .collect();
+        Ok((200, json!({"data": found, "next": null})))
+    }
+
     /// Decodes the body, and adds the reference to the parent of the path.
     fn decode_body(&self) -> Result<body::DecodedBody, ApiError> {
         let mut decoded = body::decode(self.request)?;
@@ -239,7 +244,7 @@ impl Target<'_> {
     }
 
     /// Refuses the write on a node without a database, which Kong does after it has validated the
-    /// entity.
+    /// entity. `key` is empty if the path names no entity.
     fn ensure_writable(&self, verb: &str, key: &str) -> Result<(), ApiError> {
         if self.node.store().is_writable() {
             return Ok(());
@@ -401,7 +406,8 @@ pub fn to_api_error(refusal: Refusal) -> ApiError {
             crate::kong::log::write(
                 "error",
                 &format!(
-                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, server: kong_admin"
+                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, \
+                     server: kong_admin"
                 ),
             );
             ApiError::unexpected()

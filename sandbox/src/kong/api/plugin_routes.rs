@@ -24,10 +24,12 @@ pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
             has_route.then(|| lua_request.response())
         }
         CoroutineStop::Failed(error) => {
+            // This is the line that a real Kong logs.
             crate::kong::log::write(
                 "error",
                 &format!(
-                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, server: kong_admin"
+                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, \
+                     server: kong_admin"
                 ),
             );
             Some(super::json_response(
@@ -35,6 +37,7 @@ pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
                 &serde_json::json!({"message": "An unexpected error occurred"}),
             ))
         }
+        // The handler has answered. `drive` waits out each sleep, so it never returns `Sleeping`.
         CoroutineStop::Exited | CoroutineStop::Sleeping(_) => Some(lua_request.response()),
     }
 }

@@ -1,4 +1,7 @@
 //! The endpoints at which a node describes itself: `GET /`, `/status` and `/plugins/enabled`.
+//!
+//! `since(3, 6, 0)` asks whether the stand-in simulates that version of Kong or a later one.
+//! Figures that it does not measure, such as timers and memory, are fixed.
 
 use std::rc::Rc;
 
@@ -135,10 +138,11 @@ pub fn status(node: &Rc<Node>) -> Value {
     let dicts: Map<String, Value> = SHARED_DICTS
         .into_iter()
         .map(|(name, capacity, used)| {
-            (
-                name.to_owned(),
-                json!({"allocated_slabs": format!("{used} MiB"), "capacity": format!("{capacity} MiB")}),
-            )
+            let usage = json!({
+                "allocated_slabs": format!("{used} MiB"),
+                "capacity": format!("{capacity} MiB"),
+            });
+            (name.to_owned(), usage)
         })
         .collect();
     let vms: Vec<Value> = (0..node.workers)
@@ -149,8 +153,12 @@ pub fn status(node: &Rc<Node>) -> Value {
     let mut answer = json!({
         "memory": {"lua_shared_dicts": dicts, "workers_lua_vms": vms},
         "server": {
-            "connections_writing": active, "connections_waiting": 0, "total_requests": total,
-            "connections_accepted": total, "connections_handled": total, "connections_active": active,
+            "connections_writing": active,
+            "connections_waiting": 0,
+            "total_requests": total,
+            "connections_accepted": total,
+            "connections_handled": total,
+            "connections_active": active,
             "connections_reading": 0,
         },
     });

@@ -17,6 +17,7 @@ fn not_found(what: &str, name: &str) -> ApiError {
 /// Shows the schema of a loaded plugin. `kind` is `plugins` for the whole schema, or `configs` for
 /// that of its configuration alone.
 pub fn plugin(node: &Rc<Node>, kind: &str, name: &str) -> Answer {
+    // `validate` names the endpoint for validation, which allows only POST.
     if name == "validate" {
         return Err(ApiError::method_not_allowed());
     }

@@ -31,5 +31,12 @@ pub fn handle(request: &Incoming, key: &[&str]) -> Option<Answer> {
 }
 
 fn default_workspace() -> Value {
-    json!({"id": DEFAULT_ID, "name": "default", "comment": null, "created_at": 1_600_000_000, "config": {}, "meta": {}})
+    json!({
+        "id": DEFAULT_ID,
+        "name": "default",
+        "comment": null,
+        "created_at": 1_600_000_000,
+        "config": {},
+        "meta": {},
+    })
 }

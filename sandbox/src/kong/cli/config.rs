@@ -1,4 +1,4 @@
-//! `kong config parse`: loads every plugin, then reads a declarative file.
+//! The stand-in's `kong config parse`: loads every plugin, then validates a declarative file.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -23,6 +23,8 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
 
     let conf = loading::prefix_conf(args)?;
     commands::create_prefix(&conf, output)?;
+
+    // The work is done in a Lua VM, because the plugins' schemas are Lua code.
     let search = paths::command_line(&conf);
     let host = Rc::new(Host::new(
         conf,

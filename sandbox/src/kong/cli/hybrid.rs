@@ -23,7 +23,8 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
         std::fs::write(file, text).map_err(|error| format!("{file}: {error}"))?;
     }
     output.print(format!(
-        "Successfully generated certificate/key pairs, they have been written to: '{certificate}' and '{key}'."
+        "Successfully generated certificate/key pairs, they have been written to: '{certificate}' \
+         and '{key}'."
     ));
     Ok(())
 }

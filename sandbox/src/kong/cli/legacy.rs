@@ -17,7 +17,10 @@ const DEFAULT_FILE: &str = "/etc/kong/kong.yml";
 /// Runs a command line without the program's name.
 pub fn main(words: &[String]) -> ExitCode {
     let help = format!(
-        "Usage: kong <command>\n\n  where <command> is one of:\n    start, restart, reload, stop, quit, version\n\nkong@{}",
+        "Usage: kong <command>\n\n  \
+         where <command> is one of:\n    \
+         start, restart, reload, stop, quit, version\n\n\
+         kong@{}",
         version::simulated()
     );
     let Some(verb) = words.first() else {

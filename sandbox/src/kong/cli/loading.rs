@@ -1,4 +1,7 @@
-//! Finds the configuration that a command works with.
+//! Loads the configuration for a command of the stand-in's `kong`.
+//!
+//! It comes from `kong.conf`, `KONG_*` variables and arguments. A prefix that was prepared also has
+//! `.kong_env`, with the settings that its Kong runs on.
 
 use std::path::{Path, PathBuf};
 
@@ -9,6 +12,7 @@ use crate::kong::prefix;
 
 /// The file of `-c`, or the first default file that exists.
 fn file(args: &Args) -> Option<PathBuf> {
+    // A stand-in that is not the machine's Kong must not read the files of a real one.
     let default = || {
         DEFAULT_FILES
             .iter()

@@ -104,7 +104,8 @@ fn print_processed(conf: &Conf, processed: &Names, now_pending: &Names, output: 
     let pending: usize = now_pending.values().map(Vec::len).sum();
     if pending > 0 {
         output.print(format!(
-            "{pending} pending\n\nDatabase has pending migrations; run 'kong migrations finish' when ready"
+            "{pending} pending\n\n\
+             Database has pending migrations; run 'kong migrations finish' when ready"
         ));
     }
 }

@@ -35,6 +35,7 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
         ..Args::default()
     };
     let mut conf = loading::conf_from_text(&text, &prefix_args)?;
+    // This key is the exception: it does not outlive its deletion from the file.
     if file_conf.get("declarative_config").is_none() {
         conf.remove("declarative_config");
     }

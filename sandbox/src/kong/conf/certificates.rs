@@ -46,7 +46,7 @@ impl Conf {
     }
 
     /// Creates the two default certificates unless they exist. Kong's first has an RSA key; here
-    /// both use ECDSA.
+    /// both use ECDSA. Returns the paths of the certificates, and those of their keys.
     fn generate_defaults(
         &self,
         cert_setting: &str,

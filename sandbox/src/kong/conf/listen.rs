@@ -79,12 +79,21 @@ impl Listener {
         let backlog = self.flags.iter().find(|flag| flag.starts_with("backlog="));
         // Kong's keys are the Lua patterns with which it matches the flags.
         json!({
-            "proxy_protocol": has("proxy_protocol"), "deferred": has("deferred"), "reuseport": has("reuseport"),
+            "proxy_protocol": has("proxy_protocol"),
+            "deferred": has("deferred"),
+            "reuseport": has("reuseport"),
             "backlog=%d+": backlog.map_or(json!(false), |flag| json!(flag)),
-            "ipv6only=on": has("ipv6only=on"), "ipv6only=off": has("ipv6only=off"), "ssl": self.ssl,
-            "so_keepalive=on": has("so_keepalive=on"), "so_keepalive=off": has("so_keepalive=off"),
-            "so_keepalive=%w*:%w*:%d*": false, "listener": self.text, "port": self.address.port(),
-            "ip": self.address.ip().to_string(), "bind": has("bind"), "http2": has("http2"),
+            "ipv6only=on": has("ipv6only=on"),
+            "ipv6only=off": has("ipv6only=off"),
+            "ssl": self.ssl,
+            "so_keepalive=on": has("so_keepalive=on"),
+            "so_keepalive=off": has("so_keepalive=off"),
+            "so_keepalive=%w*:%w*:%d*": false,
+            "listener": self.text,
+            "port": self.address.port(),
+            "ip": self.address.ip().to_string(),
+            "bind": has("bind"),
+            "http2": has("http2"),
         })
     }
 }

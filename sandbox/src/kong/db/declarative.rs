@@ -4,6 +4,7 @@
 //! duplicates and dangling references. Errors have Kong's wording, and are nested like the file.
 
 mod entry;
+mod error_tree;
 mod flattened;
 mod ids;
 mod tree;
@@ -18,7 +19,7 @@ use tree::Tree;
 /// Why a declarative configuration was refused.
 #[derive(Debug)]
 pub struct ParseError {
-    /// Kong's text for a person, nested by indentation.
+    /// Kong's human-readable message, with nested errors indented.
     pub text: String,
     /// Errors by entity and field, for the Admin API; absent when the text is no YAML.
     fields: Option<Value>,
@@ -108,11 +109,15 @@ const OTHER_KINDS: [&str; 10] = [
     "acls",
 ];
 
+/// Top-level keys that are not lists of entities.
+const META_KEYS: [&str; 4] = ["_format_version", "_transform", "_comment", "_ignore"];
+
 /// Reads a configuration; `complete` applies the schemas.
 pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Box<ParseError>> {
     let root = first_document(text).map_err(|error| {
         ParseError::plain(format!("failed parsing declarative configuration: {error}"))
     })?;
+    // Kong's own Lua code crashes on a list, with this message.
     if root.is_array() {
         return Err(ParseError::thrown(
             "attempt to concatenate local 'item' (a nil value)".to_owned(),
@@ -125,10 +130,11 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
 
     let mut errors = root_errors(&root);
     let mut tree = Tree::new(&root);
-    errors.extend(
-        tree.complete(!errors.is_empty(), complete)
-            .map_err(ParseError::thrown)?,
-    );
+    let has_root_errors = !errors.is_empty();
+    let entity_errors = tree
+        .complete(has_root_errors, complete)
+        .map_err(ParseError::thrown)?;
+    errors.extend(entity_errors);
     if !errors.is_empty() {
         return Err(ParseError::invalid(errors, root));
     }
@@ -172,12 +178,12 @@ fn root_errors(root: &Value) -> Map<String, Value> {
     }
 
     for (key, value) in root.as_object().into_iter().flatten() {
-        let is_list = KINDS.contains(&key.as_str()) || OTHER_KINDS.contains(&key.as_str());
-        if is_list && !value.is_array() && !value.is_null() && *value != json!({}) {
+        let expects_list = KINDS.contains(&key.as_str()) || OTHER_KINDS.contains(&key.as_str());
+        // In Lua, `{}` is also an empty list.
+        let is_list_or_empty = value.is_array() || value.is_null() || *value == json!({});
+        if expects_list && !is_list_or_empty {
             errors.insert(key.clone(), json!("expected an array"));
-        } else if !is_list
-            && !["_format_version", "_transform", "_comment", "_ignore"].contains(&key.as_str())
-        {
+        } else if !expects_list && !META_KEYS.contains(&key.as_str()) {
             errors.insert(key.clone(), json!("unknown field"));
         }
     }

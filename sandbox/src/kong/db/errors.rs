@@ -79,7 +79,8 @@ impl ApiError {
         Self::coded(405, 12, "operation unsupported", message)
     }
 
-    /// 404 for an entity that a request changes.
+    /// 404 for a change of an entity that does not exist. `name` is the field that holds `key`, or
+    /// `None` if the key is an id.
     pub fn missing(name: Option<&str>, key: &str) -> Self {
         let fields = json!({name.unwrap_or("id"): key});
         let what = if name.is_some() { "" } else { "primary key " };
@@ -108,6 +109,7 @@ impl ApiError {
 /// as Lua tables.
 fn summarize(singular: &str, plural: &str, fields: &Value) -> String {
     let mut parts: Vec<String> = Vec::new();
+    // `@entity` has the errors that belong to no single field.
     for error in fields["@entity"].as_array().into_iter().flatten() {
         parts.push(error_text(error));
     }

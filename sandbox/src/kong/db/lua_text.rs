@@ -61,6 +61,7 @@ fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
     let inner_indent = format!("{indent}{step}");
     let equals = if step.is_empty() { "=" } else { " = " };
     for (key, item) in entries {
+        // Write the item first, and then put its key in front of its first line.
         let first_line = lines.len();
         write(item, &inner_indent, step, lines);
         let label = if key.is_empty() {
@@ -70,6 +71,8 @@ fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
         };
         lines[first_line].insert_str(0, &format!("{inner_indent}{label}"));
     }
+
+    // The last entry has no comma.
     if let Some(last) = lines.last_mut()
         && last.ends_with(',')
     {
@@ -111,7 +114,12 @@ mod tests {
 
     #[test]
     fn tables_are_printed_like_penlight_does() {
-        let value = json!({"name": "a\"b", "service": null, "x-y": [1, {"end": true}], "late": [null, "bad"]});
+        let value = json!({
+            "name": "a\"b",
+            "service": null,
+            "x-y": [1, {"end": true}],
+            "late": [null, "bad"],
+        });
         assert_eq!(
             one_line(&value),
             r#"{late={[2]="bad"},name="a\"b",service=null,["x-y"]={1,{["end"]=true}}}"#

@@ -194,6 +194,7 @@ impl Data {
             _ => &[&["key"]],
         };
         for key in keys {
+            // Any number of entities may leave an optional unique field unset.
             if key.len() == 1 && entity[key[0]].is_null() {
                 continue;
             }

@@ -87,38 +87,49 @@ fn record_data_plane(
                 .as_u64()
                 .is_some_and(|last| now < last + PING_INTERVAL_SECS)
     });
-    if !is_current {
-        if let Some(Incompatibility { reason, .. }) = refusal {
-            log::write(
-                "warn",
-                &format!(
-                    "*1293 [lua] control_plane.lua:439: [clustering] unable to send updated configuration to data plane: \
-                     {reason} [id: {}, host: {}, ip: {ip}, version: {}], client: {ip}, server: kong_cluster_listener",
-                    hello.id, hello.hostname, hello.version
-                ),
-            );
-        }
-        let row = json!({
-            "id": hello.id, "ip": ip, "hostname": hello.hostname, "version": hello.version, "labels": hello.labels,
-            "config_hash": hello.config_hash, "sync_status": status, "last_seen": now, "updated_at": now,
-            "rpc_capabilities": [], "cert_details": {"expiry_timestamp": CERTIFICATE_EXPIRY},
-        });
-        node.store()
-            .write(|data: &mut Data| -> Result<(), ApiError> {
-                data.entities
-                    .entry(TABLE.to_owned())
-                    .or_default()
-                    .insert(hello.id.clone(), row);
-                Ok(())
-            })?;
+    if is_current {
+        return Ok(());
     }
+
+    if let Some(Incompatibility { reason, .. }) = refusal {
+        log::write(
+            "warn",
+            &format!(
+                "*1293 [lua] control_plane.lua:439: [clustering] unable to send updated \
+                 configuration to data plane: {reason} [id: {}, host: {}, ip: {ip}, version: {}], \
+                 client: {ip}, server: kong_cluster_listener",
+                hello.id, hello.hostname, hello.version
+            ),
+        );
+    }
+
+    let row = json!({
+        "id": hello.id,
+        "ip": ip,
+        "hostname": hello.hostname,
+        "version": hello.version,
+        "labels": hello.labels,
+        "config_hash": hello.config_hash,
+        "sync_status": status,
+        "last_seen": now,
+        "updated_at": now,
+        "rpc_capabilities": [],
+        "cert_details": {"expiry_timestamp": CERTIFICATE_EXPIRY},
+    });
+    node.store()
+        .write(|data: &mut Data| -> Result<(), ApiError> {
+            let rows = data.entities.entry(TABLE.to_owned()).or_default();
+            rows.insert(hello.id.clone(), row);
+            Ok(())
+        })?;
     Ok(())
 }
 
 /// `GET /clustering/data-planes`.
 pub fn data_planes(node: &Rc<Node>, query: &PageQuery) -> Result<(u16, Value), ApiError> {
     if node.engine.host().conf.text("role") != "control_plane" {
-        let message = "this endpoint is only available when Kong is configured to run as Control Plane for the cluster";
+        let message = "this endpoint is only available when Kong is configured to run as Control \
+                       Plane for the cluster";
         return Err(ApiError::plain(400, message));
     }
     let mut page = node.store().read()?.page(TABLE, None, query)?;
@@ -154,6 +165,7 @@ fn export(data: &Data) -> Value {
         }
         _ => true,
     };
+
     let mut root = Map::new();
     root.insert("_format_version".to_owned(), json!("3.0"));
     for kind in KINDS {

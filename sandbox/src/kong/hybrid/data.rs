@@ -43,8 +43,8 @@ pub fn follow_control_plane(node: &Rc<Node>) {
                 log::write(
                     "error",
                     &format!(
-                        "*1 [lua] data_plane.lua:264: [clustering] unable to update running config: bad config received from \
-                         control plane {error}, context: ngx.timer"
+                        "*1 [lua] data_plane.lua:264: [clustering] unable to update running \
+                         config: bad config received from control plane {error}, context: ngx.timer"
                     ),
                 );
                 last_rejected = text;

@@ -1,7 +1,7 @@
 //! Validates entities and fills in their defaults, with the schemas that a VM has loaded.
 //!
-//! The prelude's `dao.lua` does the work. These functions convert between JSON and Lua, and store
-//! nothing.
+//! `dao.lua`, the stand-in's imitation of Kong's data access layer, does the work. These functions
+//! convert between JSON and Lua, and store nothing. A `kind` is a collection, such as `plugins`.
 
 use mlua::{Function, Lua, Table, Value as LuaValue};
 use serde_json::Value;
@@ -23,7 +23,7 @@ pub enum Refusal {
 #[derive(Debug)]
 pub struct EntityInput<'a> {
     pub value: &'a Value,
-    /// Whether all values came as text.
+    /// Whether the body was a form, whose values are all text that the schema must convert.
     pub is_text: bool,
     /// Whether the path has the entity's name instead of its id.
     pub by_name: bool,

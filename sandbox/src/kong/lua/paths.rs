@@ -1,4 +1,7 @@
-//! Where Lua looks for modules: in nginx, and in the command line.
+//! Computes the paths on which the stand-in's Lua looks for modules, such as a plugin's files.
+//!
+//! As with a real Kong, nginx and the command line get different paths. A path is a list of
+//! patterns separated by `;`, in which `?` stands for the module's name.
 
 use super::KONG_LUA;
 use crate::kong::conf::Conf;

@@ -111,6 +111,7 @@ impl Cycle {
             init_stream_subsystem(&conf, node_id, &search).map_err(CycleError::Lua)?;
         }
 
+        // The declarative configuration is stored only now, so a failed init keeps the old one.
         if let Some(data) = host.declared.take() {
             host.store
                 .write(|stored| replace_entities(stored, data))

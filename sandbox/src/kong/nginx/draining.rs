@@ -71,6 +71,7 @@ impl Listener for DrainingListener {
             // All arms are cancel-safe. Handshakes that have begun also finish during a drain.
             tokio::select! {
                 biased;
+                // Wakes the loop, so that it computes `is_open` again.
                 _ = self.draining.changed(), if is_open => {}
                 Some(handshake) = self.handshakes.join_next() => {
                     if let Ok(Ok(accepted)) = handshake {
@@ -80,13 +81,19 @@ impl Listener for DrainingListener {
                 (stream, peer) = Listener::accept(&mut self.listener), if is_open => {
                     let idle_guard = Some(IdleGuard::begin(&self.idle_count));
                     let Some(tls) = self.tls.clone() else {
-                        return (Connection { stream: Box::new(stream), transport: Transport::Plain, idle_guard }, peer);
+                        let connection = Connection {
+                            stream: Box::new(stream),
+                            transport: Transport::Plain,
+                            idle_guard,
+                        };
+                        return (connection, peer);
                     };
                     self.handshakes.spawn(async move {
                         let (stream, transport) = tls.accept(stream).await?;
                         Ok((Connection { stream, transport, idle_guard }, peer))
                     });
                 }
+                // `accept` cannot report an end. The server stops through `closing` instead.
                 else => std::future::pending().await,
             }
         }

@@ -13,9 +13,8 @@ use super::{LuaRequest, RouteMatch};
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
-/// A service with this host is answered by the stand-in itself, after the seconds that the query's
-/// `delay` asks for (`forever` streams without end), so that a long request needs no upstream of
-/// its own.
+/// The stand-in itself answers for a service with this host, so that a test of slow requests needs
+/// no upstream. `?delay=N` answers after N seconds, and `?delay=forever` streams without end.
 const DELAY_HOST: &str = "standin-delay";
 const MAX_DELAY_SECS: f64 = 3600.0;
 
@@ -55,7 +54,8 @@ const TIMED_OUT: UpstreamError = UpstreamError {
     status: 504,
     message: "The upstream server is timing out",
     log_message: Some(
-        "upstream timed out (110: Connection timed out) while reading response header from upstream",
+        "upstream timed out (110: Connection timed out) while reading response header from \
+         upstream",
     ),
 };
 const UNRESOLVED: UpstreamError = UpstreamError {

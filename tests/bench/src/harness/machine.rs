@@ -28,7 +28,8 @@ pub fn describe(kong: Option<&Path>) -> String {
     let etcd = first_line("etcd".as_ref(), "--version").unwrap_or_else(|| "no etcd".into());
 
     format!(
-        "- Machine: {cores} cores of {model}, {gib:.0} GiB, Linux {}, transparent huge pages: {huge_pages}\n\
+        "- Machine: {cores} cores of {model}, {gib:.0} GiB, Linux {}, transparent huge pages: \
+         {huge_pages}\n\
          - Programs: {version} ({mib:.1} MiB); Kong: {kong}; {etcd}\n",
         kernel.trim()
     )

@@ -57,7 +57,7 @@ impl Workers {
         workers
     }
 
-    /// Whether `count` workers serve, and none of them is `old_workers`.
+    /// Whether `count` workers serve, and none of them is among `old_workers`.
     pub fn have_replaced(&self, old_workers: &BTreeSet<i32>, count: usize) -> bool {
         self.serving.is_disjoint(old_workers) && self.serving.len() == count && self.starting == 0
     }
@@ -79,8 +79,15 @@ impl Node {
         let addresses = Members::free_addresses(3);
         let [proxy, admin, status] = [0, 1, 2].map(|n: usize| &addresses[n]);
         let text = format!(
-            "prefix = {}\ndatabase = off\nproxy_listen = {proxy}\nadmin_listen = {admin}\nstatus_listen = {status}\nadmin_gui_listen = off\n\
-             anonymous_reports = off\nnginx_worker_processes = {WORKERS}\nplugins = bundled\n",
+            "prefix = {}\n\
+             database = off\n\
+             proxy_listen = {proxy}\n\
+             admin_listen = {admin}\n\
+             status_listen = {status}\n\
+             admin_gui_listen = off\n\
+             anonymous_reports = off\n\
+             nginx_worker_processes = {WORKERS}\n\
+             plugins = bundled\n",
             temp.path().join("p").display()
         );
         fs::write(temp.path().join("kong.conf"), text).unwrap();
@@ -135,8 +142,8 @@ impl Node {
         Workers::of(&self.prefix())
     }
 
-    /// Waits until all workers are new, the Admin API lists `loaded_version` of the plugin, and
-    /// Kong's readiness is the same as before.
+    /// Waits until all workers are new, the Admin API lists `version` of the plugin (or no plugin
+    /// for `None`), and Kong's readiness endpoint answers `ready_status`, if that is given.
     pub async fn wait_for_new_workers(
         &self,
         old_workers: &BTreeSet<i32>,

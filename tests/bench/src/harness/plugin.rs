@@ -20,7 +20,10 @@ pub fn write(root: &Path, version: &str) -> PathBuf {
         .collect();
     let calls: String = (0..MODULES).map(|n| format!("  m{n}.f0(conf)\n")).collect();
     let handler = format!(
-        "{requires}local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\nfunction Handler:access(conf)\n{calls}end\nreturn Handler\n"
+        "{requires}local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\n\
+         function Handler:access(conf)\n\
+         {calls}end\n\
+         return Handler\n"
     );
     let schema = SCHEMA.replace("NAME", NAME);
     let module_size = (TOTAL_BYTES - handler.len() - schema.len()) / MODULES;
@@ -42,8 +45,13 @@ fn generate_module(number: usize, version: &str, size: usize) -> String {
     let mut text = format!("-- part {number} of {version}\nlocal M = {{}}\n");
     for n in 0.. {
         let function = format!(
-            "-- Returns what the field number {n} of a configuration is worth, and nothing else.\nfunction M.f{n}(conf)\n  local value = \
-             conf and conf.header or \"{number}.{n}\"\n  if #value > {n} then\n    return value:sub(1, {n})\n  end\n  return value\nend\n\n"
+            "-- Returns what the field number {n} of a configuration is worth, and nothing else.\n\
+             function M.f{n}(conf)\n  \
+             local value = conf and conf.header or \"{number}.{n}\"\n  \
+             if #value > {n} then\n    \
+             return value:sub(1, {n})\n  \
+             end\n  return value\n\
+             end\n\n"
         );
         if text.len() + function.len() + "return M\n".len() > size {
             break;

@@ -122,6 +122,7 @@ fn has_applied(status: &NodeStatus, plugin: &PluginName, spec: &PluginSpec) -> b
 }
 
 impl AgentNode {
+    /// Packages the plugin's versions, and starts the leader and the agent for `node`.
     async fn new(node: Node, sources: &Path) -> Self {
         let mut artifacts = BTreeMap::new();
         let mut releases = BTreeMap::new();
@@ -138,6 +139,7 @@ impl AgentNode {
         let authority = Authority::new(None).unwrap();
         let leader =
             ScriptedLeader::start(certificates::issue(&authority, "member/1"), artifacts).await;
+
         let certificate = certificates::issue(&authority, &format!("node/{NODE}"));
         let [cert, key, ca] = certificates::write(&certificate, &node.path("tls"));
         let [config, state, lua] = ["agent.toml", "state", "kctl"].map(|name| node.path(name));
@@ -146,9 +148,18 @@ impl AgentNode {
         let conf = node.conf();
         let prefix = node.prefix();
         let text = format!(
-            "node = {NODE:?}\ngroup = \"default\"\ncontrol_plane = [{url:?}]\nstate_dir = {state:?}\nlua_dir = {lua:?}\n\
-             [kong]\nbin = {bin:?}\nconf = {conf:?}\nprefix = {prefix:?}\nreload_interval_ms = 0\n\
-             [tls]\ncert_file = {cert:?}\nkey_file = {key:?}\nca_file = {ca:?}\n"
+            "node = {NODE:?}\n\
+             group = \"default\"\n\
+             control_plane = [{url:?}]\n\
+             state_dir = {state:?}\n\
+             lua_dir = {lua:?}\n\
+             [kong]\nbin = {bin:?}\n\
+             conf = {conf:?}\n\
+             prefix = {prefix:?}\n\
+             reload_interval_ms = 0\n\
+             [tls]\ncert_file = {cert:?}\n\
+             key_file = {key:?}\n\
+             ca_file = {ca:?}\n"
         );
         fs::write(&config, text).unwrap();
 
@@ -226,6 +237,8 @@ impl AgentNode {
     async fn wait_for_cleanup(&self, change: Change) {
         let count_entries =
             |dir: &str| fs::read_dir(self.node.path("kctl").join(dir)).map_or(0, Iterator::count);
+        // `gen` has the directories of links through which Kong finds plugins. Only the current one
+        // may remain.
         let expected_link_dirs = usize::from(change.version().is_some());
         let start = Instant::now();
         while count_entries("gen") != expected_link_dirs

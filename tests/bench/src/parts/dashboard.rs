@@ -1,5 +1,5 @@
-//! The first page of the dashboard with thousands of nodes, three of which fail: its size, its
-//! speed, what it shows first, and how soon a change reaches an open page.
+//! Measures the first page of the dashboard with thousands of nodes, three of which fail: its size,
+//! its speed, what it shows first, and how soon a change reaches an open page.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -51,6 +51,7 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
         agents.wait_until_connected().await;
         install(Client(members.connect(&leader).await.unwrap()), temp.path()).await;
 
+        // Two nodes fail now. The third reports a new failure in each round below.
         let node_with_missing_files = count - 1;
         let nodes_with_changed_files = [count / 3, count / 2];
         for number in nodes_with_changed_files {
@@ -58,6 +59,7 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
             agents.fail(number, Failure::new(REASONS[0].clone(), message));
         }
 
+        // Measure the dashboard of the leader, and then that of a follower.
         let follower = members
             .urls()
             .into_iter()

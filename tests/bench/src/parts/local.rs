@@ -1,5 +1,5 @@
-//! Compares changes with `--local` with the same changes through a member and an agent that are
-//! already running.
+//! Measures the time that `--local` adds to a change. With that flag, kctl changes one Kong without
+//! a running cluster. The baseline is the same change through a member and an agent that run.
 
 use std::fs;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! The cost of the pure functions `plan`, `node_spec` and `apply`, and of a snapshot, with many
-//! nodes and plugins.
+//! Measures the leader's pure functions with many nodes and plugins: `plan` (its next decisions),
+//! `node_spec` (a node's desired state) and `apply` (a committed command). Also times a snapshot.
 //!
 //! A member cannot be asked for one of them alone, so this calls the libraries of kctl in this
 //! process.
@@ -37,6 +37,8 @@ const TARGET_NODES: usize = 10_000;
 const MAX_SNAPSHOT_ROUNDS: usize = 5;
 /// Each of these rounds computes the specs of all nodes.
 const SPEC_ROUNDS: usize = 3;
+/// The time at which the simulated cluster starts.
+const START_TIME: Timestamp = Timestamp(1_000_000);
 
 /// Scales a target to the number of nodes, but not below a tenth, because some costs are fixed.
 fn scale_target(limit: f64, nodes: usize) -> Target {
@@ -134,6 +136,7 @@ fn time_calls(rounds: usize, mut work: impl FnMut()) -> Vec<f64> {
 fn measure_snapshot(world: &World, rounds: usize) -> f64 {
     let temp = harness::create_temp_dir("kctl-bench-plan-");
     let times = harness::runtime().block_on(async {
+        // A single member never dials its own address.
         let members = [(
             1,
             MemberAddress {
@@ -142,6 +145,7 @@ fn measure_snapshot(world: &World, rounds: usize) -> f64 {
             },
         )];
         let mut config = ConsensusConfig::new(1, temp.path().join("m"), members.into());
+        // Only the measured snapshots are written.
         config.snapshot_every = u64::MAX;
         let (consensus, _raft_service) =
             Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
@@ -172,6 +176,3 @@ fn measure_snapshot(world: &World, rounds: usize) -> f64 {
     });
     median(&times)
 }
-
-/// The time at which the simulated cluster starts.
-const START_TIME: Timestamp = Timestamp(1_000_000);

@@ -91,7 +91,11 @@ fn write_server(directory: &Path) -> usize {
     for rock in 0..ROCKS {
         writeln!(manifest, "   [\"lua-resty-other-{rock}\"] = {{").unwrap();
         for version in 0..VERSIONS {
-            let files = "{\n            arch = \"rockspec\"\n         }, {\n            arch = \"src\"\n         }";
+            let files = "{\n            \
+                         arch = \"rockspec\"\n         \
+                         }, {\n            \
+                         arch = \"src\"\n         \
+                         }";
             writeln!(
                 manifest,
                 "      [\"1.{version}.0-1\"] = {{\n         {files}\n      }},"
@@ -102,6 +106,7 @@ fn write_server(directory: &Path) -> usize {
     }
     manifest.push_str("}\n");
 
+    // `publish` wrote a small manifest in JSON. Only the large one may be served.
     std::fs::remove_file(directory.join("manifest-5.1.json")).unwrap();
     std::fs::write(directory.join("manifest-5.1"), &manifest).unwrap();
     manifest.lines().count()

@@ -1,5 +1,5 @@
-//! Changes plugins on three idle nodes with default options, and compares that with the same
-//! upgrade by hand.
+//! Times plugin changes on three idle nodes with default options. It compares an upgrade with two
+//! baselines: a *shell loop* that follows Kong's guide, and *bare signals*, which only reload Kong.
 
 mod by_hand;
 
@@ -36,7 +36,7 @@ struct Round {
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) {
     let cluster = harness::start_cluster(3, 3, real_kong);
     let by_hand = ByHand::new(harness::start_cluster(1, 3, real_kong));
-    // The first round does not count.
+
     let rounds: Vec<Round> = (0..=rounds)
         .map(|round| measure(&cluster, &by_hand, round))
         .collect();
@@ -45,6 +45,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
         .map(|n| time_install(&cluster, &names, &format!("{n}.0.0")))
         .collect();
 
+    // The first round and the first batch do not count.
     let rounds = &rounds[1..];
     // The stand-in's commands take almost no time, so with it there is no target.
     let if_real_kong = |target| real_kong.is_some().then_some(target);

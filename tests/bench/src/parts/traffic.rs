@@ -20,11 +20,13 @@ const REQUESTS_PER_SECOND: u32 = 10_000;
 /// Requests that are logged at once.
 const BATCH_SIZE: u32 = 100;
 const WINDOW: Duration = Duration::from_secs(10);
-const LOG_LINE: &str = "203.0.113.7 - - [27/Dec/2026:10:00:00 +0000] \"GET /orders/4711?expand=items HTTP/1.1\" 200 1532 \"-\" \
-                    \"Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0\" \
-                    kong_request_id: \"0f3c5a0d9b7e4c2a8d6f1e3b5a7c9d0e\"\n";
-/// Percent of a core, and MiB by which the agent's heap may grow.
+const LOG_LINE: &str = "203.0.113.7 - - [27/Dec/2026:10:00:00 +0000] \"GET \
+    /orders/4711?expand=items HTTP/1.1\" 200 1532 \"-\" \"Mozilla/5.0 (X11; Linux x86_64; \
+    rv:128.0) Gecko/20100101 Firefox/128.0\" kong_request_id: \
+    \"0f3c5a0d9b7e4c2a8d6f1e3b5a7c9d0e\"\n";
+/// The agent's processor time, in percent of a core.
 const CPU_TARGET: Target = Target::AtMost(3.0);
+/// MiB by which the agent's heap may grow.
 const HEAP_GROWTH_TARGET: Target = Target::AtMost(2.0);
 
 /// Measures with a real Kong and its Postgres server, or with the stand-in.

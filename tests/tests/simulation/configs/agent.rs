@@ -66,11 +66,11 @@ impl Process {
         }
         round.lease_end = self.lease_until;
 
-        if round.task.held || round.pending_writes.is_empty() {
+        let has_writes = !round.pending_writes.is_empty();
+        if round.task.held || !has_writes {
             self.finish_round(round);
             return true;
         }
-        let has_writes = !round.pending_writes.is_empty();
         if !round.confirmed && must_confirm_task(has_writes) {
             if env.config_grant != Some(round.task.grant) {
                 return self.report_waiting(&round.task, Code::STALE_GRANT);

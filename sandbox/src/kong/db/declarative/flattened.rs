@@ -12,12 +12,14 @@ use super::entry::{REFERENCES, nested_kinds};
 /// The key under which a schema reports errors of the whole entity.
 const ENTITY_ERRORS: &str = "@entity";
 
-/// Moves the errors of entities out of `errors` into rows. Other errors stay.
+/// Moves the errors of entities out of `errors`, and returns them as rows. Other errors stay.
+/// `document` is the parsed file, from which each row takes its entity.
 pub fn take(document: &mut Value, errors: &mut Value) -> Value {
     let mut rows = Vec::new();
     let Value::Object(fields) = errors else {
         return json!({});
     };
+
     let mut kinds: Vec<String> = fields.keys().cloned().collect();
     kinds.sort();
     for kind in kinds.iter().rev() {
@@ -26,14 +28,15 @@ pub fn take(document: &mut Value, errors: &mut Value) -> Value {
             continue;
         }
         let list = fields.remove(kind).unwrap_or_default();
-        // Errors by name instead of position get lost, as in Kong.
+        // Errors that are keyed by an entity's name instead of its position get lost, as in Kong.
         if let Value::Array(list) = list {
             for (at, error) in list.into_iter().enumerate().rev() {
                 add_entity(kind, &mut document[kind][at], error, &mut rows);
             }
         }
     }
-    // Kong has no type for an empty list here.
+
+    // Kong encodes an empty Lua table as an object.
     if rows.is_empty() {
         json!({})
     } else {
@@ -92,9 +95,11 @@ fn add_nested_entities(
 ) {
     let parent_id = fields.get("id").filter(|id| is_id(id)).cloned();
     for list in nested_kinds(kind) {
-        let items = fields.remove(*list);
-        let errors = error.remove(*list);
-        let (Some(Value::Array(items)), Some(Value::Array(errors))) = (items, errors) else {
+        let nested_errors = error.remove(*list);
+        let Some(Value::Array(items)) = fields.remove(*list) else {
+            continue;
+        };
+        let Some(Value::Array(errors)) = nested_errors else {
             continue;
         };
         for (mut item, error) in items.into_iter().zip(errors) {
@@ -151,45 +156,47 @@ fn empty_lists_as_objects(value: Value) -> Value {
     }
 }
 
-/// Lists errors with the dotted path of their field.
+/// Adds each message in `error` to `list`, with the path of its field, such as `config.hosts.1`.
 fn list_errors(error: &Value, path: &str, list: &mut Vec<Value>) {
-    let child_path = |key: &str| {
-        if path.is_empty() {
-            key.to_owned()
-        } else {
-            format!("{path}.{key}")
-        }
-    };
     match error {
         Value::Object(fields) => {
             let mut names: Vec<&String> = fields.keys().collect();
             names.sort();
             for name in names.into_iter().rev() {
-                match &fields[name] {
-                    Value::Array(messages) if name == ENTITY_ERRORS => {
-                        list.extend(
-                            messages
-                                .iter()
-                                .map(|text| json!({"type": "entity", "message": text})),
-                        );
-                    }
-                    text if name == ENTITY_ERRORS => {
-                        list.push(json!({"type": "entity", "message": text}))
-                    }
-                    inner => list_errors(inner, &child_path(name), list),
+                if name == ENTITY_ERRORS {
+                    list_entity_errors(&fields[name], list);
+                } else {
+                    list_errors(&fields[name], &child_path(path, name), list);
                 }
             }
         }
         Value::Array(items) => {
-            for (at, inner) in items
-                .iter()
-                .enumerate()
-                .rev()
-                .filter(|(_, inner)| !inner.is_null())
-            {
-                list_errors(inner, &child_path(&(at + 1).to_string()), list);
+            for (index, item) in items.iter().enumerate().rev() {
+                // A valid item is null, and Lua counts positions from 1.
+                if !item.is_null() {
+                    list_errors(item, &child_path(path, &(index + 1).to_string()), list);
+                }
             }
         }
         text => list.push(json!({"type": "field", "field": path, "message": text})),
+    }
+}
+
+/// Adds the errors that belong to no field: one message, or an array of them.
+fn list_entity_errors(error: &Value, list: &mut Vec<Value>) {
+    let messages = match error {
+        Value::Array(messages) => messages.as_slice(),
+        message => std::slice::from_ref(message),
+    };
+    for message in messages {
+        list.push(json!({"type": "entity", "message": message}));
+    }
+}
+
+fn child_path(path: &str, key: &str) -> String {
+    if path.is_empty() {
+        key.to_owned()
+    } else {
+        format!("{path}.{key}")
     }
 }

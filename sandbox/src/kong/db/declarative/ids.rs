@@ -1,4 +1,5 @@
-//! The ids that Kong gives to entities without one: the same on every node for the same entity.
+//! Derives the id of an entity that has none in a declarative configuration. As in Kong, the id is
+//! a hash of the entity's name, so that every node arrives at the same one.
 
 use serde_json::{Map, Value};
 use uuid::Uuid;

@@ -1,7 +1,7 @@
 //! Validates all entities of a declarative configuration, with the same errors as Kong.
 //!
 //! 1. [`Tree::new`] collects the entities, including nested ones, and resolves their references.
-//! 2. [`Tree::complete`] applies the schemas. Like Kong, it makes a second pass if the first fails.
+//! 2. [`Tree::complete`] applies the schemas, which validate entities and fill in their defaults.
 //! 3. [`Tree::find_conflicts`] finds duplicates and dangling references.
 //!
 //! Errors form a JSON tree in the shape of the file, with `null` for each valid item of a list:
@@ -14,8 +14,14 @@ use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
 use super::entry::{Entry, Path, Reference};
+use super::error_tree;
 use super::{CompleteEntityFn, EntityError};
 use crate::kong::db::{KINDS, name_field};
+
+/// Kong's error about a reference where it allows none.
+const FORBIDDEN_REFERENCE: &str = "value must be null";
+/// What Kong's messages call an entity's id.
+const PRIMARY_KEY: &str = "primary key";
 
 /// The entities in the order of the file.
 #[derive(Debug)]
@@ -36,11 +42,12 @@ impl Tree {
         tree
     }
 
+    /// Gives each reference the id of the entity that it names, if the file has that entity.
     fn resolve_references(&mut self) {
         // Maps `("service", name or id)` to the id of that service.
         let mut ids_by_key = BTreeMap::new();
         for entry in &self.entries {
-            let field = entry.kind.strip_suffix('s').unwrap_or_default();
+            let field = reference_field(entry.kind).unwrap_or_default();
             ids_by_key.insert((field, entry.id().to_owned()), entry.id().to_owned());
             if let Some((_, name)) = entry.name() {
                 ids_by_key.insert((field, name.to_owned()), entry.id().to_owned());
@@ -59,7 +66,8 @@ impl Tree {
         }
     }
 
-    /// Adds the entities of one list, and those that are nested in them.
+    /// Adds the entities of one list, and those that are nested in them. `parent` is the entity
+    /// around the list, such as `("service", its id)`.
     fn add(
         &mut self,
         kind: &'static str,
@@ -67,86 +75,96 @@ impl Tree {
         parent_path: &[(&'static str, usize)],
         parent: Option<(&'static str, String)>,
     ) {
-        for (at, item) in list.as_array().into_iter().flatten().enumerate() {
+        for (index, item) in list.as_array().into_iter().flatten().enumerate() {
             let mut path = Path::from(parent_path);
-            path.push((kind, at));
-            let (entry, lists) = Entry::new(kind, path.clone(), item, parent.clone());
-            let as_parent = kind
-                .strip_suffix('s')
-                .map(|field| (field, entry.id().to_owned()));
+            path.push((kind, index));
+            let (entry, nested_lists) = Entry::new(kind, path.clone(), item, parent.clone());
+            let as_parent = reference_field(kind).map(|field| (field, entry.id().to_owned()));
             self.entries.push(entry);
-            for (name, list) in lists {
-                self.add(name, &list, &path, as_parent.clone());
+
+            for (nested_kind, nested_list) in nested_lists {
+                self.add(nested_kind, &nested_list, &path, as_parent.clone());
             }
         }
     }
 
-    /// Completes all entities. Returns the errors in the shape of the file, or the message with
-    /// which Kong fails. `has_root_errors` says that other parts of the file have errors.
+    /// Applies the schemas to all entities, and returns their errors. `has_root_errors` says that
+    /// the top-level keys of the file have errors.
+    ///
+    /// Like Kong, it first validates the entities as they are written. If anything is wrong, it
+    /// validates them again with resolved references, and that second pass decides.
     pub fn complete(
         &mut self,
         has_root_errors: bool,
         complete: &mut CompleteEntityFn<'_>,
     ) -> Result<Map<String, Value>, String> {
-        let mut errors = Value::Object(Map::new());
-        self.validate(Entry::unresolved_form, &mut errors, complete)?;
-
-        // Kong's first pass allows only strings as references, and none in nested entities.
-        let mut needs_second_pass = has_root_errors;
-        for entry in self.entries.iter().filter(|entry| !entry.is_dropped) {
-            for reference in &entry.references {
-                needs_second_pass |= !reference.raw.is_string();
-                if entry.parent.is_some() {
-                    insert_error(
-                        &mut errors,
-                        &entry.path,
-                        json!({reference.field: FORBIDDEN_REFERENCE}),
-                    );
-                }
-            }
-        }
-        if !needs_second_pass && is_empty(&errors) {
+        let mut first_pass_errors = self.validate(Entry::unresolved_form, complete)?;
+        self.forbid_nested_references(&mut first_pass_errors);
+        let needs_second_pass = has_root_errors
+            || self.has_non_string_reference()
+            || !error_tree::is_empty(&first_pass_errors);
+        if !needs_second_pass {
             return Ok(Map::new());
         }
 
-        // The second pass sees resolved references. If it fails too, Kong also reports the
-        // forbidden references that the first pass found.
-        let first_pass_errors = std::mem::replace(&mut errors, Value::Object(Map::new()));
-        self.validate(Entry::resolved_form, &mut errors, complete)?;
-        if has_root_errors || !is_empty(&errors) {
-            merge(&mut errors, &forbidden_reference_errors(&first_pass_errors));
+        let mut errors = self.validate(Entry::resolved_form, complete)?;
+        if has_root_errors || !error_tree::is_empty(&errors) {
+            // Of the first pass, Kong reports only the forbidden references.
+            let forbidden = error_tree::keep_only(&first_pass_errors, FORBIDDEN_REFERENCE);
+            error_tree::merge(&mut errors, &forbidden);
         }
-        Ok(into_map(errors))
+        Ok(error_tree::into_map(errors))
     }
 
-    /// Validates every entity in one of its forms.
+    /// The entities that Kong has not silently dropped.
+    fn kept_entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| !entry.is_dropped)
+    }
+
+    /// Adds an error for each reference in a nested entity, because Kong's first pass allows none.
+    fn forbid_nested_references(&self, errors: &mut Value) {
+        for entry in self.kept_entries().filter(|entry| entry.parent.is_some()) {
+            for reference in &entry.references {
+                let error = json!({reference.field: FORBIDDEN_REFERENCE});
+                error_tree::insert(errors, &entry.path, error);
+            }
+        }
+    }
+
+    /// Whether a reference has a form like `{id: …}`, which only Kong's second pass accepts.
+    fn has_non_string_reference(&self) -> bool {
+        self.kept_entries()
+            .flat_map(|entry| &entry.references)
+            .any(|reference| !reference.raw.is_string())
+    }
+
+    /// Makes one pass: validates the given form of every entity, and returns the errors.
     fn validate(
         &mut self,
         form: fn(&Entry) -> Value,
-        errors: &mut Value,
         complete: &mut CompleteEntityFn<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<Value, String> {
+        let mut errors = Value::Object(Map::new());
         for entry in &mut self.entries {
             match complete(entry.kind, &form(entry)) {
                 Ok(entity) => entry.accept(entity),
                 Err(EntityError::Fields(field_errors)) => {
-                    insert_error(errors, &entry.path, field_errors)
+                    error_tree::insert(&mut errors, &entry.path, field_errors)
                 }
                 // In a nested entity, Kong loses the error and the entity.
                 Err(EntityError::Thrown(_)) if entry.parent.is_some() => entry.is_dropped = true,
                 Err(EntityError::Thrown(error)) => return Err(error),
             }
         }
-        Ok(())
+        Ok(errors)
     }
 
-    /// Entities that exist twice and references that match nothing, or the message with which Kong
-    /// fails.
+    /// Returns errors for entities that exist twice, and for references that match nothing.
     pub fn find_conflicts(&self) -> Result<Map<String, Value>, String> {
         let mut errors = Value::Object(Map::new());
         self.find_duplicates(&mut errors);
         self.find_dangling_references(&mut errors)?;
-        Ok(into_map(errors))
+        Ok(error_tree::into_map(errors))
     }
 
     /// Reports each entity that has the name or the id of an earlier one.
@@ -154,18 +172,18 @@ impl Tree {
         let mut seen = Vec::new();
         for entry in &self.entries {
             let kind = entry.kind;
-            let name = entry.name();
-            for (label, value) in name.into_iter().chain([("primary key", entry.id())]) {
+            let unique_keys = [entry.name(), Some((PRIMARY_KEY, entry.id()))];
+            for (label, value) in unique_keys.into_iter().flatten() {
                 if seen.contains(&(kind, label, value)) {
                     let error = format!(
-                        "uniqueness violation: '{kind}' entity with {label} set to '{value}' already declared"
+                        "uniqueness violation: '{kind}' entity with {label} set to '{value}' \
+                         already declared"
                     );
                     // Kong reports a duplicate name under the entity's own list, but a duplicate id
                     // under the list of its parent.
-                    let is_name = name.is_some_and(|(field, _)| field == label);
-                    let depth = if is_name { 1 } else { 2 };
+                    let depth = if label == PRIMARY_KEY { 2 } else { 1 };
                     let path = &entry.path[entry.path.len().saturating_sub(depth)..];
-                    insert_error(errors, path, json!(error));
+                    error_tree::insert(errors, path, json!(error));
                     break;
                 }
                 seen.push((kind, label, value));
@@ -173,15 +191,17 @@ impl Tree {
         }
     }
 
+    /// Reports each reference to an entity that the file does not have.
     fn find_dangling_references(&self, errors: &mut Value) -> Result<(), String> {
         for entry in &self.entries {
             for Reference { field, raw, id } in &entry.references {
                 if id.is_some() {
                     continue;
                 }
-                // Kong puts the error under the name. Without one, it fails.
+                // Kong files the error under the entity's name, and throws if there is none.
                 let name = name_field(entry.kind).and_then(|field| entry.entity[field].as_str());
                 let name = name.ok_or("attempt to concatenate local 'k' (a userdata value)")?;
+
                 let raw = raw.as_str().map_or_else(|| raw.to_string(), str::to_owned);
                 let error =
                     format!("invalid reference '{field}: {raw}' (no such entry in '{field}s')");
@@ -199,10 +219,10 @@ impl Tree {
         for entry in &self.entries {
             // Derived ids are UUIDs of version 5; random ones have version 4.
             let is_derived = Uuid::parse_str(entry.id()).is_ok_and(|id| id.get_version_num() == 5);
-            let place = entry
-                .path
-                .iter()
-                .fold(&mut root, |at, (list, index)| &mut at[*list][*index]);
+            let mut place = &mut root;
+            for (list, index) in &entry.path {
+                place = &mut place[*list][*index];
+            }
             if is_derived && place.is_object() {
                 place["id"] = json!(entry.id());
             }
@@ -225,85 +245,7 @@ impl Tree {
     }
 }
 
-/// Kong's error about a reference where it allows none.
-const FORBIDDEN_REFERENCE: &str = "value must be null";
-
-/// Keeps only the [`FORBIDDEN_REFERENCE`] errors of a tree.
-fn forbidden_reference_errors(errors: &Value) -> Value {
-    match errors {
-        Value::Object(fields) => {
-            let kept = fields
-                .iter()
-                .map(|(key, error)| (key.clone(), forbidden_reference_errors(error)));
-            kept.filter(|(_, error)| !error.is_null())
-                .collect::<Map<_, _>>()
-                .into()
-        }
-        Value::Array(items) => items.iter().map(forbidden_reference_errors).collect(),
-        Value::String(text) if text == FORBIDDEN_REFERENCE => errors.clone(),
-        _ => Value::Null,
-    }
-}
-
-/// Merges the tree `more` into `errors`. Where both have an error, that of `more` wins.
-fn merge(errors: &mut Value, more: &Value) {
-    match (errors, more) {
-        (Value::Object(errors), Value::Object(more)) => {
-            for (key, error) in more.iter().filter(|(_, error)| !is_empty(error)) {
-                merge(errors.entry(key.clone()).or_insert(Value::Null), error);
-            }
-        }
-        (Value::Array(errors), Value::Array(more)) => {
-            for (at, error) in more
-                .iter()
-                .enumerate()
-                .filter(|(_, error)| !is_empty(error))
-            {
-                errors.resize(errors.len().max(at + 1), Value::Null);
-                merge(&mut errors[at], error);
-            }
-        }
-        (errors, more) => *errors = more.clone(),
-    }
-}
-
-/// Whether there is no error in a table of errors.
-fn is_empty(errors: &Value) -> bool {
-    match errors {
-        Value::Object(fields) => fields.values().all(is_empty),
-        Value::Array(items) => items.iter().all(is_empty),
-        other => other.is_null(),
-    }
-}
-
-fn into_map(errors: Value) -> Map<String, Value> {
-    if let Value::Object(errors) = errors {
-        errors
-    } else {
-        Map::new()
-    }
-}
-
-/// Adds an error at a place of the file. Good positions before it stay null.
-fn insert_error(errors: &mut Value, path: &[(&'static str, usize)], error: Value) {
-    let Some(((list, at), rest)) = path.split_first() else {
-        match (errors, error) {
-            (Value::Object(present), Value::Object(more)) => present.extend(more),
-            (errors, error) => *errors = error,
-        }
-        return;
-    };
-    if !errors.is_object() {
-        *errors = Value::Object(Map::new());
-    }
-    let items = &mut errors[*list];
-    if !items.is_array() {
-        *items = Value::Array(Vec::new());
-    }
-    if let Value::Array(items) = items {
-        if items.len() <= *at {
-            items.resize(at + 1, Value::Null);
-        }
-        insert_error(&mut items[*at], rest, error);
-    }
+/// The field by which other entities refer to one of this kind: `service` for `services`.
+fn reference_field(kind: &str) -> Option<&str> {
+    kind.strip_suffix('s')
 }

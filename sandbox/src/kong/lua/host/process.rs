@@ -40,6 +40,7 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
     module.define("readable_by_workers", |_, _, path: String| {
         Ok(is_readable_by_workers(Path::new(&path)))
     })?;
+    // The Lua code reports each file that it loads. The stand-in has no use for that.
     module.define("loaded_file", |_, _, _: String| Ok(()))?;
     module.define("request_tail", |_, _, request: Table| {
         Ok(request_log_context(&request))
@@ -78,6 +79,7 @@ fn register_identity(module: &HostModule<'_>) -> Result<()> {
     })?;
     module.define("phase", |_, host, ()| {
         Ok(match host.phase.get() {
+            // Kong's command line runs inside an nginx timer.
             Phase::Cli => "timer",
             Phase::Init => "init",
             Phase::Worker => "init_worker",
@@ -98,7 +100,8 @@ pub fn request_log_context(request: &Table) -> String {
         .map(|value| format!(", referrer: \"{value}\""))
         .unwrap_or_default();
     format!(
-        ", client: {}, server: kong, request: \"{} {} HTTP/1.1\", host: \"{}\"{referrer}, request_id: \"{}\"",
+        ", client: {}, server: kong, request: \"{} {} HTTP/1.1\", host: \"{}\"{referrer}, \
+         request_id: \"{}\"",
         get("client_ip"),
         get("method"),
         get("path") + &query.unwrap_or_default(),
@@ -141,7 +144,8 @@ fn timer_error(error: &str) -> String {
     }
     let message = error.split("\nstack traceback:").next().unwrap_or_default();
     format!(
-        "[lua] job.lua:290: execute(): [timer-ng] failed to run timer counter=1:meta=debug off: {message}"
+        "[lua] job.lua:290: execute(): [timer-ng] failed to run timer counter=1:meta=debug off: \
+         {message}"
     )
 }
 

@@ -116,29 +116,31 @@ fn replacement(
 ) -> Result<String> {
     match replace {
         LuaValue::Function(function) => function.call(captures_table(lua, regex, found)?),
-        LuaValue::String(template) => {
-            let template = template.to_string_lossy();
-            let mut out = String::new();
-            let mut chars = template.chars().peekable();
-            while let Some(c) = chars.next() {
-                match (c, chars.peek().copied()) {
-                    ('$', Some('$')) => {
-                        chars.next();
-                        out.push('$');
-                    }
-                    ('$', Some(digit)) if digit.is_ascii_digit() => {
-                        chars.next();
-                        let index = digit.to_digit(10).unwrap_or_default() as usize;
-                        out.push_str(found.get(index).map_or("", |capture| capture.as_str()));
-                    }
-                    (other, _) => out.push(other),
-                }
-            }
-            Ok(out)
-        }
+        LuaValue::String(template) => Ok(expand_template(&template.to_string_lossy(), found)),
         other => Err(mlua::Error::runtime(format!(
             "bad replacement of type {}",
             other.type_name()
         ))),
     }
+}
+
+/// Replaces `$0` to `$9` by their captures, and `$$` by a dollar sign.
+fn expand_template(template: &str, found: &Captures<'_>) -> String {
+    let mut out = String::new();
+    let mut chars = template.chars().peekable();
+    while let Some(c) = chars.next() {
+        match (c, chars.peek().copied()) {
+            ('$', Some('$')) => {
+                chars.next();
+                out.push('$');
+            }
+            ('$', Some(digit)) if digit.is_ascii_digit() => {
+                chars.next();
+                let index = digit.to_digit(10).unwrap_or_default() as usize;
+                out.push_str(found.get(index).map_or("", |capture| capture.as_str()));
+            }
+            (other, _) => out.push(other),
+        }
+    }
+    out
 }

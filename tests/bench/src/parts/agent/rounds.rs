@@ -1,5 +1,5 @@
-//! Splits the time of a change into Kong's commands and the gaps around them, and compares the
-//! agent with the baseline.
+//! Splits the time of a plugin change into Kong's commands and the gaps around them. Compares the
+//! agent with the *baseline* (printed as "bare"), a loop that runs only the unavoidable commands.
 //!
 //! ```text
 //! gap 0 | kong config parse | gap 1 | kong prepare | gap 2
@@ -60,6 +60,7 @@ pub struct Measurement {
 }
 
 impl Measurement {
+    /// Divides the time from `start` to `end` among the commands that ran in it, and the gaps.
     pub fn new(start: Duration, end: Duration, timed_commands: &[TimedCommand]) -> Self {
         let mut gap_start = start;
         let mut commands = [None; 2];

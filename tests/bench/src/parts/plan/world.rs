@@ -1,5 +1,6 @@
-//! The state of a cluster after 50 installs that succeeded on every node. It is built by the same
-//! commands as in a real cluster, and another install can be started.
+//! Builds the input for the benchmark of the leader's decisions: a cluster after 50 installs that
+//! succeeded on every node. It applies the commands of a real cluster, and can start one more
+//! install.
 
 use std::collections::BTreeMap;
 
@@ -91,14 +92,19 @@ fn register_node(number: usize) -> Command {
     }
 }
 
+/// The id of the install of plugin `number`, in the form of a UUID.
+fn operation_id(number: usize) -> OperationId {
+    OperationId::new(format!("0195e3a8-0000-7000-8000-{number:012}"))
+}
+
 /// Builds the operation that installs plugin `number` on all nodes in one wave.
 fn install_operation(number: usize, nodes: usize) -> Operation {
     let nodes: Vec<_> = (0..nodes).map(node_id).collect();
     let waves = vec!["100%".to_owned()];
     let steps = runbook::install(&ClusterState::default(), &nodes, &waves).unwrap();
-    let id = format!("0195e3a8-0000-7000-8000-{number:012}");
+    let id = operation_id(number);
     Operation {
-        id: OperationId::new(&id),
+        id: id.clone(),
         kind: OperationKind::Install,
         plugin: plugin_name(number),
         group: group(),
@@ -113,7 +119,7 @@ fn install_operation(number: usize, nodes: usize) -> Operation {
             node_deadline_ms: 300_000,
             ..Policy::default()
         },
-        request_id: id,
+        request_id: id.as_str().to_owned(),
         request_body: "b".repeat(64),
         reason: String::new(),
         created_at: START_TIME,
@@ -142,9 +148,8 @@ fn install_operation(number: usize, nodes: usize) -> Operation {
 }
 
 fn dispatch(number: usize, nodes: usize, step: usize) -> Command {
-    let operation = install_operation(number, 0).id;
     Command::Dispatch {
-        operation,
+        operation: operation_id(number),
         step,
         nodes: (0..nodes).map(node_id).collect(),
     }
@@ -164,7 +169,6 @@ pub fn commands(nodes: usize) -> impl Iterator<Item = Vec<Command>> {
 /// The log entries of one successful install, with one command each.
 fn install_entries(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
     let operation = install_operation(number, nodes);
-    let id = operation.id.clone();
     let steps = operation.steps.len();
     let start_commands = [
         register_release(number),
@@ -172,33 +176,9 @@ fn install_entries(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Comm
             operation: Box::new(operation),
         },
     ];
-    let step_commands = (0..steps).flat_map({
-        let id = id.clone();
-        move |step| {
-            let verdicts = (0..nodes)
-                .map(|n| (node_id(n), Verdict::Verified))
-                .collect();
-            let summary = format!("{nodes}/{nodes} nodes run it");
-            [
-                dispatch(number, nodes, step),
-                Command::Settle {
-                    operation: id.clone(),
-                    step,
-                    verdicts,
-                    starts: None,
-                },
-                Command::AdvanceCursor {
-                    operation: id.clone(),
-                    from: step,
-                    summary,
-                    scanned: None,
-                    checked: None,
-                },
-            ]
-        }
-    });
+    let step_commands = (0..steps).flat_map(move |step| complete_step(number, nodes, step));
     let finish = Command::FinishOperation {
-        operation: id,
+        operation: operation_id(number),
         phase: Phase::Succeeded,
         unserved: Default::default(),
     };
@@ -207,6 +187,29 @@ fn install_entries(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Comm
         .chain(step_commands)
         .chain([finish])
         .map(|command| vec![command])
+}
+
+/// The commands that dispatch all nodes in one step of an install, verify them, and end the step.
+fn complete_step(number: usize, nodes: usize, step: usize) -> [Command; 3] {
+    let verdicts = (0..nodes)
+        .map(|n| (node_id(n), Verdict::Verified))
+        .collect();
+    [
+        dispatch(number, nodes, step),
+        Command::Settle {
+            operation: operation_id(number),
+            step,
+            verdicts,
+            starts: None,
+        },
+        Command::AdvanceCursor {
+            operation: operation_id(number),
+            from: step,
+            summary: format!("{nodes}/{nodes} nodes run it"),
+            scanned: None,
+            checked: None,
+        },
+    ]
 }
 
 fn command_label(command: &Command) -> &'static str {
@@ -294,7 +297,7 @@ impl World {
         }
     }
 
-    /// Starts another install.
+    /// Starts the install of one more plugin, whose number is [`PLUGINS`].
     pub fn start_install(&mut self) {
         let operation = install_operation(PLUGINS, self.nodes);
         self.apply(vec![
@@ -307,7 +310,7 @@ impl World {
 
     /// Dispatches all nodes in the step of that kind.
     pub fn dispatch(&mut self, kind: StepKind) {
-        let steps = &self.state.operations[&install_operation(PLUGINS, 0).id].steps;
+        let steps = &self.state.operations[&operation_id(PLUGINS)].steps;
         let step = steps.iter().position(|s| s.kind == kind).unwrap();
         self.apply(vec![dispatch(PLUGINS, self.nodes, step)]);
     }

@@ -252,14 +252,16 @@ impl Browser {
                 "Emulation.setEmulatedMedia",
                 json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]}),
             );
-            let size = self
-                .run_script("return [document.documentElement.scrollWidth, document.documentElement.scrollHeight]");
+            let measure = "return [document.documentElement.scrollWidth, \
+                document.documentElement.scrollHeight]";
+            let size = self.run_script(measure);
             assert!(
                 size[0].as_u64().unwrap() <= width,
                 "{name} is {} pixels wide on a {device}",
                 size[0]
             );
-            let is_cut = "return [...document.querySelectorAll('.scroll:has(.stack)')].some(e => e.scrollWidth > e.clientWidth)";
+            let is_cut = "return [...document.querySelectorAll('.scroll:has(.stack)')].some(e => \
+                e.scrollWidth > e.clientWidth)";
             assert_eq!(
                 self.run_script(is_cut),
                 false,

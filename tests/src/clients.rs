@@ -37,6 +37,7 @@ impl Clients {
         for node in nodes {
             let count = Arc::new(AtomicU64::new(0));
             request_counts.push(Arc::clone(&count));
+            // Tests check that kctl never prints this key.
             let url = format!("{}/r?key=opensesame", str_field(node, "proxy"));
             let should_stop = Arc::clone(&should_stop);
             let error_times = Arc::clone(&error_times);

@@ -96,13 +96,14 @@ pub fn kctl_binary() -> PathBuf {
 impl Cluster {
     /// Starts members, nodes and agents, and waits until all are healthy.
     ///
-    /// The nodes are stand-ins, unless `KCTL_TEST_KONG` and `KCTL_TEST_PG` name a real Kong and a
-    /// Postgres server.
+    /// The nodes are stand-ins (simulated Kongs), unless `KCTL_TEST_KONG` and `KCTL_TEST_PG` name a
+    /// real Kong and a Postgres server.
     pub fn start(members: usize, nodes: usize) -> Self {
         Self::start_with(members, nodes, &[])
     }
 
-    /// Like [`Self::start`], with more flags for `kctl dev`.
+    /// Like [`Self::start`], with more flags for `kctl dev`. With `--no-restart`, a process that a
+    /// test ends stays down.
     pub fn start_with(members: usize, nodes: usize, extra_flags: &[&str]) -> Self {
         Self::start_with_binary(&kctl_binary(), members, nodes, extra_flags)
     }

@@ -108,8 +108,14 @@ impl MemberFile {
         let path = root.join(format!("member-{id}.toml"));
         let data_dir = root.join(format!("data-{id}"));
         let text = format!(
-            "{extra_toml}\nid = {id}\ndata_dir = {data_dir:?}\nlisten = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
-             [members.{id}]\ngrpc = \"{scheme}://{grpc}\"\nhttp = \"{scheme}://{http}\"\nraft = \"{scheme}://{raft}\"\n"
+            "{extra_toml}\n\
+             id = {id}\n\
+             data_dir = {data_dir:?}\n\
+             listen = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
+             [members.{id}]\n\
+             grpc = \"{scheme}://{grpc}\"\n\
+             http = \"{scheme}://{http}\"\n\
+             raft = \"{scheme}://{raft}\"\n"
         );
         fs::write(&path, text).unwrap();
         Self {

@@ -114,7 +114,11 @@ fn request_with_key(node: &Value, key: &str) -> Option<u16> {
     let mut stream =
         TcpStream::connect(str_field(node, "proxy").trim_start_matches("http://")).ok()?;
     let head = format!(
-        "GET /r HTTP/1.1\r\nHost: kong\r\nConnection: close\r\nX-Key: {key}\r\nApikey: {key}\r\n\r\n"
+        "GET /r HTTP/1.1\r\n\
+         Host: kong\r\n\
+         Connection: close\r\n\
+         X-Key: {key}\r\n\
+         Apikey: {key}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).ok()?;
     let mut response = String::new();

@@ -95,7 +95,7 @@ fn create_entity(cluster: &Cluster, path: &str, body: Value) {
     assert_eq!(code, 201, "{path}: {response}");
 }
 
-/// Creates the route `/r` and enables the plugin on it.
+/// Creates the route `/r` and enables the plugin on it. Nothing listens at its upstream's address.
 pub fn use_on_route(cluster: &Cluster, plugin: &str) {
     use_on_route_to(cluster, plugin, "http://127.0.0.1:9");
 }

@@ -172,8 +172,8 @@ impl Machines {
     /// Names, owners and modes of all files that kctl's `init` could create, and its configuration.
     pub fn footprint(&self, number: u8) -> String {
         // A member deletes the used token of the first login in its own time.
-        let names = "find /etc /var/lib /var/log /usr/local/bin /opt ~ -maxdepth 2 ! -name admin-token \
-                     -printf '%p %u %m\\n' | sort";
+        let names = "find /etc /var/lib /var/log /usr/local/bin /opt ~ -maxdepth 2 \
+            ! -name admin-token -printf '%p %u %m\\n' | sort";
         self.sh(
             number,
             &format!("{names}; cat /etc/passwd; cat /etc/kctl/*.toml 2>/dev/null || true"),

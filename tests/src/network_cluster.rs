@@ -24,6 +24,12 @@ const GRPC_PORT: u16 = 7101;
 const HTTP_PORT: u16 = 7102;
 const RAFT_PORT: u16 = 7103;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encryption {
+    On,
+    Off,
+}
+
 #[derive(Debug)]
 pub struct NetworkCluster {
     daemons: Vec<HostProcess>,
@@ -33,10 +39,11 @@ pub struct NetworkCluster {
 }
 
 impl NetworkCluster {
-    /// Starts members and nodes on their hosts and waits until all are healthy. If `encrypted`, the
-    /// first member starts alone and the others join it with tokens. Returns `None` without network
-    /// namespaces.
-    pub fn start(encrypted: bool) -> Option<Self> {
+    /// Starts members and nodes on their hosts and waits until all are healthy. With encryption,
+    /// the first member starts alone and the others join it with tokens. Returns `None` without
+    /// network namespaces.
+    pub fn start(encryption: Encryption) -> Option<Self> {
+        let encrypted = encryption == Encryption::On;
         let hosts = match Hosts::new(WORKSTATION) {
             Ok(hosts) => hosts,
             Err(why) => {
@@ -106,7 +113,7 @@ impl NetworkCluster {
     }
 
     /// Creates a join token and returns the arguments that pass it. `subcommand` is `cluster` or
-    /// `start_node`.
+    /// `node`.
     fn create_join_args(&self, subcommand: &str) -> Vec<String> {
         if !self.encrypted {
             return Vec::new();
@@ -180,9 +187,16 @@ impl NetworkCluster {
             fs::create_dir(dir).unwrap();
         }
         let text = format!(
-            "prefix = {}\ndatabase = postgres\npg_host = {}\npg_database = kong\nproxy_listen = 127.0.0.1:8000\n\
-             admin_listen = 127.0.0.1:8001\nstatus_listen = 127.0.0.1:8007\nadmin_gui_listen = off\n\
-             nginx_main_worker_processes = 1\nplugins = bundled\n",
+            "prefix = {}\n\
+             database = postgres\n\
+             pg_host = {}\n\
+             pg_database = kong\n\
+             proxy_listen = 127.0.0.1:8000\n\
+             admin_listen = 127.0.0.1:8001\n\
+             status_listen = 127.0.0.1:8007\n\
+             admin_gui_listen = off\n\
+             nginx_main_worker_processes = 1\n\
+             plugins = bundled\n",
             prefix.display(),
             self.path("datastore").display()
         );
@@ -215,7 +229,7 @@ impl NetworkCluster {
         self.start_daemon(host, "node-agent", &config, &join_args);
     }
 
-    /// Runs `kctl` on host `host`.
+    /// Runs `kctl` on host `host`, with the addresses of only these `members`.
     pub fn kctl_on(&self, host: u8, members: &[u8], args: &[&str]) -> KctlOutput {
         let mut command = self.hosts.command(host, &kctl_binary());
         command
@@ -288,8 +302,7 @@ impl NetworkCluster {
             .count()
     }
 
-    /// A probe for [`until`]: `Some` if the operation waits for the unreachable agent of
-    /// `start_node`.
+    /// A probe for [`until`]: `Some` if the operation waits for the unreachable agent of `node`.
     pub fn probe_unreachable_agent(&self, id: &str, node: &str) -> Option<()> {
         let view = self.operation(id)?;
         view["waiting_on"]

@@ -39,6 +39,7 @@ pub struct PackagedNode {
     pub node: Value,
     /// The directory that holds all files of the node. It belongs to root.
     pub home: PathBuf,
+    /// The agent's configuration file.
     pub config: PathBuf,
     agent: Option<Daemon>,
 }
@@ -213,6 +214,7 @@ impl PackagedNode {
         self.node[key] = json!(path);
     }
 
+    /// The path under `key` in the node's entry, such as `conf` or `prefix`.
     pub fn path(&self, key: &str) -> PathBuf {
         str_field(&self.node, key).into()
     }
@@ -262,6 +264,7 @@ impl PackagedNode {
         stop_kong(&self.node);
     }
 
+    /// Builds the command that corrects the node's plugins before Kong starts.
     pub fn boot_gate(&self) -> Command {
         let mut command = Command::new(kctl_binary());
         command

@@ -15,8 +15,12 @@ return {
 
 fn handler_source(version: &str, extra_code: &str) -> String {
     format!(
-        "local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\n{extra_code}\nfunction Handler:header_filter(conf)\n  \
-         kong.response.set_header(conf.header, \"{version}\")\nend\nreturn Handler\n"
+        "local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\n\
+         {extra_code}\n\
+         function Handler:header_filter(conf)\n  \
+         kong.response.set_header(conf.header, \"{version}\")\n\
+         end\n\
+         return Handler\n"
     )
 }
 
@@ -142,8 +146,11 @@ pub fn broken_init_worker(root: &Path, name: &str, version: &str) -> PathBuf {
 
 /// Like [`broken_init_worker`], but fails only on a node with a file `poison` in its prefix.
 pub fn broken_on_poisoned_node(root: &Path, name: &str, version: &str) -> PathBuf {
-    let extra_code = "function Handler:init_worker()\n  if io.open(ngx.config.prefix() .. \"/poison\") then\n    \
-                error(\"this node is poisoned\")\n  end\nend\n";
+    let extra_code = "function Handler:init_worker()\n  \
+        if io.open(ngx.config.prefix() .. \"/poison\") then\n    \
+        error(\"this node is poisoned\")\n  \
+        end\n\
+        end\n";
     write(
         root,
         &format!("{name}-{version}-poisonable"),
@@ -166,7 +173,9 @@ pub const BROKEN: [BrokenPlugin; 8] = [
     BrokenPlugin {
         kind: "syntax error",
         handler: Some(
-            "local Handler = { PRIORITY = 1, VERSION = \"9.0.0\"\nfunction Handler:access() end\nreturn Handler",
+            "local Handler = { PRIORITY = 1, VERSION = \"9.0.0\"\n\
+             function Handler:access() end\n\
+             return Handler",
         ),
         schema: Some(SCHEMA),
         expected_error: "expected",
@@ -186,7 +195,8 @@ pub const BROKEN: [BrokenPlugin; 8] = [
     BrokenPlugin {
         kind: "missing dependency",
         handler: Some(
-            "local foo = require \"resty.nowhere.foo\"\nreturn { PRIORITY = 1, VERSION = \"9.0.2\" }",
+            "local foo = require \"resty.nowhere.foo\"\n\
+             return { PRIORITY = 1, VERSION = \"9.0.2\" }",
         ),
         schema: Some(SCHEMA),
         expected_error: "module 'resty.nowhere.foo' not found",

@@ -1,4 +1,5 @@
-//! Rocks servers for tests: a directory of rocks, and a web server for it on loopback.
+//! LuaRocks servers for tests. A [`TestRock`] is published into a directory, which kctl can use
+//! directly or through a [`WebServer`] on loopback. Some tests also use that as Kong's upstream.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -46,8 +47,10 @@ impl TestRock {
     pub fn plugin(name: &str, version: &str, dependencies: &[&str], uses: Option<&str>) -> Self {
         let used = uses.map_or("''".into(), |module| format!("require {module:?}"));
         let handler = format!(
-            "local used = {used}\nlocal Handler = {{ PRIORITY = 801, VERSION = '0.0.1' }}\n\
-             function Handler:header_filter() kong.response.set_header('x-{name}', '{version} with ' .. used) end\n\
+            "local used = {used}\n\
+             local Handler = {{ PRIORITY = 801, VERSION = '0.0.1' }}\n\
+             function Handler:header_filter() kong.response.set_header('x-{name}', \
+             '{version} with ' .. used) end\n\
              return Handler\n"
         );
         let files = [
@@ -62,6 +65,7 @@ impl TestRock {
         }
     }
 
+    /// `NAME-VERSION`, with which the names of the rock's files begin.
     pub fn stem(&self) -> String {
         format!("{}-{}", self.name, self.version)
     }
@@ -87,8 +91,12 @@ impl TestRock {
             ..
         } = self;
         let text = format!(
-            "package = {name:?}\nversion = {version:?}\nsource = {{ {source} }}\ndescription = {{ license = 'MIT' }}\n\
-             dependencies = {{ {dependencies} }}\nbuild = {{ type = 'builtin', modules = {{ {modules} }} }}\n",
+            "package = {name:?}\n\
+             version = {version:?}\n\
+             source = {{ {source} }}\n\
+             description = {{ license = 'MIT' }}\n\
+             dependencies = {{ {dependencies} }}\n\
+             build = {{ type = 'builtin', modules = {{ {modules} }} }}\n",
         );
         (format!("{}.rockspec", self.stem()), text.into_bytes())
     }
@@ -186,6 +194,14 @@ impl WebServer {
         *self.failure.lock().unwrap() = Some((ending.into(), answer.into()));
     }
 
+    /// Answers all requests with this status and no body, to serve as the upstream of a route.
+    pub fn respond_with(&self, status: u16) {
+        let response =
+            format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+        self.fail("", &response);
+    }
+
+    /// Serves the directory again.
     pub fn recover(&self) {
         *self.failure.lock().unwrap() = None;
     }

@@ -15,7 +15,7 @@ use crate::wait::{record_observation, until};
 impl Cluster {
     /// Waits until every member has applied what the leader has now and stores the artifacts of the
     /// installed plugins, and until every agent has reported on its newest spec. Processes that are
-    /// held or have ended do not count.
+    /// frozen or have ended do not count.
     #[track_caller]
     pub fn settle(&self) {
         let (index, digests) = until("a leader", || self.leader_progress());

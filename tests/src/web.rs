@@ -70,8 +70,11 @@ pub fn send_raw_request(dialer: &Dialer, url: &str, headers: &str, form: &str) -
     let method = if form.is_empty() { "GET" } else { "POST" };
     let length = form.len();
     let request = format!(
-        "{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{headers}Content-Type: application/x-www-form-urlencoded\r\n\
-         Content-Length: {length}\r\n\r\n{form}"
+        "{method} /{path} HTTP/1.0\r\n\
+         Host: {host}\r\n\
+         {headers}Content-Type: application/x-www-form-urlencoded\r\n\
+         Content-Length: {length}\r\n\r\n\
+         {form}"
     );
     block_on(async {
         let mut io = dialer

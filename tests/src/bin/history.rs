@@ -20,7 +20,8 @@ fn main() -> ExitCode {
         }
         Ok(Verdict::NotLinearizable { longest, stuck }) => {
             println!(
-                "not linearizable: no order of {} calls can continue with the calls of lines {stuck:?}",
+                "not linearizable: no order of {} calls can continue with the calls of lines \
+                 {stuck:?}",
                 longest.len()
             );
             println!("the longest order, by line: {longest:?}");

@@ -1,5 +1,5 @@
-//! A plugin server for the stand-in. Its plugin answers 401 unless the header `x-key` has the
-//! configured key.
+//! A plugin server for the stand-in, kctl's simulated Kong. Its plugin answers 401 unless the
+//! header `x-key` has the configured key.
 //!
 //! It has the command line of a plugin that is built with go-pdk: `-dump` describes the plugin, and
 //! `-kong-prefix DIRECTORY` serves it on a socket in that directory.
@@ -116,7 +116,10 @@ fn answer(mut stream: &UnixStream, panics_every: Option<u64>) -> io::Result<()> 
     if panics_every.is_some_and(|requests| number.is_multiple_of(requests)) {
         // The output and exit code of a panic in Go.
         eprintln!(
-            "panic: the plugin fails\n\ngoroutine 7 [running]:\nmain.Config.Access()\n\t/src/main.go:41 +0x2b4"
+            "panic: the plugin fails\n\n\
+             goroutine 7 [running]:\n\
+             main.Config.Access()\n\
+             \t/src/main.go:41 +0x2b4"
         );
         std::process::exit(2);
     }

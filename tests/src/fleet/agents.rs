@@ -1,8 +1,8 @@
 //! Simulated agents without a Kong, so that thousands fit into one process.
 //!
-//! Each runs the real agent's [`Session`] against real members. It answers every spec at once with
-//! a status in which the change is done and verified. An [`ExpectedRelease`] records how fast a
-//! release reaches them all.
+//! Each runs the real agent's [`Session`] against real members. It answers every spec (the desired
+//! state of its node) at once with a status in which the change is done and verified. An
+//! [`ExpectedRelease`] records how fast a release reaches them all.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -336,7 +336,8 @@ impl Agent {
                         return;
                     }
                     let CurrentMember { grpc, channel } = self.current.borrow_and_update().clone();
-                    shared.member_urls.lock().unwrap()[self.number] = channel.map(|_| grpc).unwrap_or_default();
+                    let url = if channel.is_some() { grpc } else { String::new() };
+                    shared.member_urls.lock().unwrap()[self.number] = url;
                 }
                 spec = self.specs.recv() => {
                     let Some(spec) = spec else { return };

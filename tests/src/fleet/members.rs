@@ -174,7 +174,13 @@ impl Members {
             .map(Access::member_toml)
             .unwrap_or_default();
         let text = format!(
-            "id = {id}\ndata_dir = {data:?}\n{join_setting}\n[listen]\n{listen}\n[members]\n{member_entries}{tls}"
+            "id = {id}\n\
+             data_dir = {data:?}\n\
+             {join_setting}\n\
+             [listen]\n\
+             {listen}\n\
+             [members]\n\
+             {member_entries}{tls}"
         );
         fs::write(&config, text).unwrap();
 

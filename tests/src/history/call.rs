@@ -1,4 +1,7 @@
-//! The calls that clients make on the control plane's state, and their results.
+//! The calls that clients make in the linearizability tests, and their results.
+//!
+//! A test sends each [`Call`] to real members. The checker later performs the same call on a plain
+//! [`ClusterState`], and compares the results. A node's *boot* counts the starts of its agent.
 
 use kctl_control_plane::state::audit::Audit;
 use kctl_control_plane::state::model::{NodeFacts, Release};
@@ -136,8 +139,10 @@ fn build_install(id: &str, plugin: &PluginName, request: &str) -> Operation {
         "id": id, "kind": "Install", "plugin": plugin, "group": group(), "target": "AllNodes",
         "release": digest(plugin), "version": "1.0.0", "previous_version": "", "previous": null,
         "policy": {"waves": [], "max_parallel": 1, "max_failures": 0, "node_deadline_ms": 1000},
-        "request_id": request, "request_body": id, "reason": "", "created_at": Timestamp(1), "finished_at": null,
-        "phase": "Pending", "error": null, "steps": [Step::new(StepKind::Stage, 0, [])], "cursor": 0,
+        "request_id": request, "request_body": id, "reason": "",
+        "created_at": Timestamp(1), "finished_at": null,
+        "phase": "Pending", "error": null,
+        "steps": [Step::new(StepKind::Stage, 0, [])], "cursor": 0,
         "applier": null, "entities": {}, "rerecorded": 0,
     });
     serde_json::from_value(operation).unwrap()

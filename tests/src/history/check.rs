@@ -138,7 +138,7 @@ fn pair_events(history: &[Event]) -> Result<Vec<Span>, String> {
         .collect())
 }
 
-/// The search identifies a call by its index in `pair_events`.
+/// The search identifies a call by its index in `spans`.
 struct Search<'a> {
     spans: &'a [Span],
     /// Hashes of the visited combinations of finished calls and resulting state.

@@ -104,6 +104,8 @@ fn an_unreachable_control_plane_exits_with_7() {
 fn addresses_off_loopback_need_insecure_mode() {
     let output = kctl_offline(&["status", "--server", "http://192.0.2.1:7101"]);
     assert_error(&output, exit_code::ERROR, "--insecure");
+
+    // The same holds for the address on which a member listens.
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
     let config = temp.path().join("member.toml");
@@ -159,6 +161,12 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
     let valid_archive = build_archive(&valid_files);
     let truncated_archive = &valid_archive[..valid_archive.len() / 2];
     let zeros = vec![0_u8; 96 << 20];
+    let write_with_extra_file = |name: &str, path: &str, content: &[u8]| {
+        let entries = [valid_files[0], valid_files[1], (path, content)];
+        write(name, &build_archive(&entries))
+    };
+
+    // Each source, and a part of its error code.
     let cases = [
         (
             write("text.tar.gz", b"not an archive at all"),
@@ -166,24 +174,15 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
         ),
         (write("cut.tar.gz", truncated_archive), "ARCHIVE_"),
         (
-            write(
-                "escape.tar.gz",
-                &build_archive(&[&valid_files[..], &[("../../x.lua", b"x")]].concat()),
-            ),
+            write_with_extra_file("escape.tar.gz", "../../x.lua", b"x"),
             "PATH_ESCAPE",
         ),
         (
-            write(
-                "absolute.tar.gz",
-                &build_archive(&[&valid_files[..], &[("/etc/x.lua", b"x")]].concat()),
-            ),
+            write_with_extra_file("absolute.tar.gz", "/etc/x.lua", b"x"),
             "PATH_",
         ),
         (
-            write(
-                "bomb.tar.gz",
-                &build_archive(&[&valid_files[..], &[("kong/plugins/probe/z", &zeros)]].concat()),
-            ),
+            write_with_extra_file("bomb.tar.gz", "kong/plugins/probe/z", &zeros),
             "ARCHIVE_TOO_LARGE",
         ),
         (
@@ -191,10 +190,7 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
             "NO_PLUGIN",
         ),
         (
-            write(
-                "native.tar.gz",
-                &build_archive(&[&valid_files[..], &[("kong/plugins/probe/x.so", b"x")]].concat()),
-            ),
+            write_with_extra_file("native.tar.gz", "kong/plugins/probe/x.so", b"x"),
             "NATIVE_NOT_ALLOWED",
         ),
         (
@@ -326,6 +322,7 @@ fn install_twice_with_one_request_id(cluster: &Cluster) -> String {
         1
     );
 
+    // The same id with another release is a conflict.
     let other = plugins::working(cluster.temp(), "probe", "2.0.0");
     let output = cluster.kctl(&[
         "plugin",

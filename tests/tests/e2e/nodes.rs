@@ -1,4 +1,7 @@
 //! Commands for nodes and groups: hold, windows, drain, decommission, approve.
+//!
+//! A hold, or a closed maintenance window, makes operations wait. A drain takes a node out of its
+//! load balancer. A decommission takes it out of the cluster, until a person approves it again.
 
 mod boot_gate;
 mod doctor;
@@ -39,7 +42,7 @@ fn node_status(cluster: &Cluster, id: &str) -> Value {
 fn has_condition(node: &Value, code: &str) -> bool {
     node["conditions"]
         .as_array()
-        .is_some_and(|c| c.iter().any(|c| c["code"] == code))
+        .is_some_and(|conditions| conditions.iter().any(|condition| condition["code"] == code))
 }
 
 /// Starts an install on all nodes, and returns the id of its operation.
@@ -68,6 +71,7 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     });
     assert_contains(&cluster.kctl(&["node", "list"]).ok(), "‖ Held");
 
+    // An install waits for the held node, and then for the held group.
     let first = start_install(&cluster, &plugins::working(root, "golden", "1.0.0"));
     cluster.wait_for_reason(&first, "NODE_HELD");
     assert!(
@@ -125,6 +129,7 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
         .ok();
     assert_eq!(cluster.kctl(&["group", "set"]).code, exit_code::USAGE);
 
+    // Every command is in the audit log.
     let audit = cluster.kctl(&["audit"]);
     for verb in [
         "node.hold",
@@ -184,6 +189,7 @@ fn a_node_is_drained_while_its_kong_reloads() {
     cluster
         .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
+    // The node left the balancer before the change, and returned after it.
     assert_eq!(log(), format!("out {name} 0\nin {name} 1\n"));
 
     // If the node cannot be drained, the agent changes nothing and reports why.
@@ -420,7 +426,7 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
             .contains("IN_USE_NOT_ENABLED on 2 nodes")
             .then(|| page.clone())
     });
-    assert!(status_text.contains(fix_command), "{page}");
+    assert!(status_text.contains(fix_command), "{status_text}");
     assert!(page.contains(fix_command), "{page}");
     assert!(!page.contains("tile good"), "{page}");
 

@@ -59,8 +59,10 @@ fn entities(cluster: &Cluster) -> Vec<Value> {
 
 /// Writes a decK file that configures `golden` on these routes.
 fn write_deck_file(cluster: &Cluster, name: &str, routes: &[(&str, Value)]) -> PathBuf {
-    let plugin = |(route, config): &(&str, Value)| json!({"name": "golden", "route": route, "config": config});
-    let plugins: Vec<Value> = routes.iter().map(plugin).collect();
+    let mut plugins = Vec::new();
+    for (route, config) in routes {
+        plugins.push(json!({"name": "golden", "route": route, "config": config}));
+    }
     let path = cluster.temp().join(name);
     let text = json!({"_format_version": "3.0", "plugins": plugins});
     std::fs::write(&path, text.to_string()).unwrap();
@@ -101,6 +103,7 @@ fn files_are_applied_once_and_restored_when_others_change_kong() {
     assert_eq!(entities_after.len(), 3, "{entities_after:#?}");
     assert!(entities_after.contains(&before[0]), "{entities_after:#?}");
 
+    // Afterwards the file shows no difference, and a second apply writes nothing.
     let output = run_on_file(&cluster, "diff", &deck_file, &["--exit-code", "-o", "json"]);
     let report: Value = serde_json::from_str(&output.stdout).unwrap();
     assert_eq!(output.code, 0, "{output:?}");
@@ -196,11 +199,11 @@ fn while_a_group_is_held_kong_keeps_its_configurations() {
 fn an_apply_continues_after_the_agent_that_writes_was_killed() {
     let cluster = start_cluster();
     let routes: Vec<String> = (0..10).map(|n| format!("r{n}")).collect();
-    let deck_file: Vec<_> = routes
+    let route_configs: Vec<_> = routes
         .iter()
         .map(|route| (route.as_str(), json!({"header": route})))
         .collect();
-    let deck_file = write_deck_file(&cluster, "all.json", &deck_file);
+    let deck_file = write_deck_file(&cluster, "all.json", &route_configs);
     run_on_file(&cluster, "apply", &deck_file, &["-y", "--detach"]).ok();
     kill(&cluster.nodes()[0]["agent_pid"]);
     until("Kong to have all configurations", || {
@@ -280,6 +283,7 @@ fn a_plan_is_rejected_once_kong_changed_and_an_undo_restores_the_revision_before
         "CONFIG_PLAN_OUTDATED"
     );
 
+    // The undo returns to the first file.
     cluster.kctl(&["config", "undo"]).ok();
     let after = entities(&cluster);
     assert_eq!(after.len(), 1);

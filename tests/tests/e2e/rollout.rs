@@ -310,6 +310,8 @@ fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
         &[],
     );
     cluster.wait_for_reason(&id, "AGENT_UNREACHABLE");
+
+    // An excuse needs a reason.
     let output = kctl_operation(cluster, &["excuse", &id, "--node", "kong-2"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
     assert!(output.stderr.contains("INVALID_REASON"), "{output:?}");

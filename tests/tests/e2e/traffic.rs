@@ -78,10 +78,7 @@ impl LiveRoute {
     }
 
     fn set_upstream_status(&self, status: u16) {
-        self.upstream.fail(
-            "",
-            &format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"),
-        );
+        self.upstream.respond_with(status);
     }
 }
 

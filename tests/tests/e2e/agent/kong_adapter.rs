@@ -5,7 +5,7 @@
 //!
 //! - `preflight` tests a list of plugins without touching the running Kong.
 //! - `enact` changes the running Kong from one list to another, and rolls back if that fails.
-//! - `proven` checks that Kong's workers run a list.
+//! - `prove_running` checks that Kong's workers run a list.
 //! - `observe` returns what the agent would report about Kong.
 
 mod broken_plugins;

@@ -1,4 +1,7 @@
-//! Runs the agent's complete loop on one node. The tests only give it specs.
+//! Runs the agent's complete loop on one node, without a control plane.
+//!
+//! The tests only give it specs. A spec lists the releases that the node should have on disk
+//! (staged) and load (enabled). Each plugin in it has a grant, which identifies the request.
 
 mod full_disk;
 
@@ -60,6 +63,7 @@ impl AgentFixture {
         agent::run(&self.dir, policy).await
     }
 
+    /// Runs an agent until the node matches the spec.
     async fn converge(&self) {
         assert_eq!(self.run_agent(AgentPolicy::default()).await, CONVERGED);
     }

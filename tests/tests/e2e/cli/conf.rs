@@ -46,6 +46,7 @@ fn snapshot_dir(dir: &Path) -> BTreeMap<PathBuf, FileState> {
 
 #[test]
 fn add_and_remove_change_only_the_plugin_list() {
+    // The file's name, Kong's version, and the text before and after adding `hello`.
     for (name, version, text, expected) in [
         (
             "kong.conf",
@@ -181,11 +182,14 @@ fn unusual_values_are_edited_correctly_or_rejected() {
         fs::write(&conf, text).unwrap();
         let output = kctl_conf(&["add", "x"], &conf);
         match code {
-            None => assert_eq!(
-                (output.code, fs::read_to_string(&conf).unwrap().as_str()),
-                (0, expected),
-                "{text:?} {output:?}"
-            ),
+            None => {
+                assert_eq!(output.code, 0, "{text:?} {output:?}");
+                assert_eq!(
+                    fs::read_to_string(&conf).unwrap(),
+                    expected,
+                    "{text:?} {output:?}"
+                );
+            }
             Some(code) => {
                 assert_eq!(output.code, exit_code::ERROR, "{text:?} {output:?}");
                 assert!(output.stderr.contains(code), "{text:?} {output:?}");
@@ -220,7 +224,7 @@ fn unsuitable_files_and_names_are_rejected() {
     );
 
     let before = snapshot_dir(dir.path());
-    for (name, more, exit_status, code) in [
+    for (name, add_args, exit_status, code) in [
         ("missing", &["x"][..], exit_code::ERROR, "CONF_MISSING"),
         ("dangling", &["x"], exit_code::ERROR, "CONF_MISSING"),
         ("directory", &["x"], exit_code::ERROR, "CONF_NOT_A_FILE"),
@@ -253,10 +257,13 @@ fn unsuitable_files_and_names_are_rejected() {
         ("kong.conf", &[""], exit_code::ERROR, "NAME_INVALID"),
         ("kong.conf", &["off"], exit_code::ERROR, "NAME_RESERVED"),
     ] {
-        let output = kctl_conf(&[&["add"], more].concat(), &path(name));
-        assert_eq!(output.code, exit_status, "{name} {more:?}: {output:?}");
-        assert!(output.stderr.contains(code), "{name} {more:?}: {output:?}");
-        assert_eq!(snapshot_dir(dir.path()), before, "{name} {more:?}");
+        let output = kctl_conf(&[&["add"], add_args].concat(), &path(name));
+        assert_eq!(output.code, exit_status, "{name} {add_args:?}: {output:?}");
+        assert!(
+            output.stderr.contains(code),
+            "{name} {add_args:?}: {output:?}"
+        );
+        assert_eq!(snapshot_dir(dir.path()), before, "{name} {add_args:?}");
     }
 }
 
@@ -296,11 +303,11 @@ fn malformed_lists_are_rejected_with_the_corrected_line() {
                 assert!(output.stderr.contains(part), "{list} {args:?}: {output:?}");
             }
         }
-        let (got, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
-        assert_eq!(got.code, 0, "{list}: {got:?}");
+        let (get_output, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
+        assert_eq!(get_output.code, 0, "{list}: {get_output:?}");
         assert!(
-            got.stderr.contains("plugins = bundled,my-auth"),
-            "{list}: {got:?}"
+            get_output.stderr.contains("plugins = bundled,my-auth"),
+            "{list}: {get_output:?}"
         );
     }
 }
@@ -372,9 +379,12 @@ fn lines_that_kong_ignores_are_named() {
             output.stderr.contains("plugins = bundled,audit"),
             "{text}: {output:?}"
         );
-        let (got, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
-        assert_eq!(got.stdout, "bundled\n", "{text}: {got:?}");
-        assert!(got.stderr.contains("line 1"), "{text}: {got:?}");
+        let (get_output, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
+        assert_eq!(get_output.stdout, "bundled\n", "{text}: {get_output:?}");
+        assert!(
+            get_output.stderr.contains("line 1"),
+            "{text}: {get_output:?}"
+        );
     }
 
     // Ignored lines for other settings only cause warnings.

@@ -10,6 +10,8 @@ use crate::fixtures::exit_code;
 
 /// What bash offers at the end of `line`, with the script of `kctl completion bash`.
 fn complete_in_bash(config: &std::path::Path, line: &str) -> Vec<String> {
+    // Load the script, set the variables that bash would set on Tab, and call the function that
+    // the script has registered for kctl.
     let script = r#"source <(kctl completion bash)
         COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
         $(complete -p kctl | sed 's/.*-F \([^ ]*\).*/\1/') kctl "${COMP_WORDS[-1]}"
@@ -49,6 +51,7 @@ fn completion_is_silent_when_the_cluster_does_not_answer() {
     )
     .unwrap();
 
+    // Commands and contexts need no cluster. The names of nodes do.
     assert_eq!(complete_in_bash(&config, "kctl dash"), ["dashboard"]);
     assert_eq!(complete_in_bash(&config, "kctl context use "), ["mute"]);
     assert_eq!(
@@ -153,6 +156,8 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
             first_column
         );
     }
+
+    // `node get` shows the plugin list, and the file that it comes from.
     until("the node to show its value of plugins", || {
         let text = cluster.kctl(&["node", "get", "kong-1"]).stdout;
         let line = text.lines().find(|line| line.starts_with("  plugins = "))?;

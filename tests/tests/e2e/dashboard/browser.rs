@@ -1,6 +1,9 @@
 //! The dashboard in headless Chromium: a user follows operations, and acts on them with buttons.
 //!
 //! Every button leads to a preview, which the user then confirms.
+//!
+//! `browser.click` takes the label of a link or button, and `wait_for_text` a CSS selector and the
+//! expected text. The tests are skipped if there is no browser.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -90,16 +93,14 @@ fn a_rollout_is_followed_promoted_and_undone() {
         .install(&plugins::working(cluster.temp(), "shown", "1.0.0"))
         .ok();
     let upstream = WebServer::start(cluster.temp(), None);
-    upstream.fail(
-        "",
-        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
-    );
+    upstream.respond_with(200);
     use_on_route_to(&cluster, "shown", &upstream.url);
     let _clients = Clients::start(&cluster.nodes());
     let _proxy = Proxy::open(&cluster, &browser);
     browser.wait_for_text("#link", "● live");
 
-    // The page learns of the operation and of its progress without a reload.
+    // The page learns of the operation and of its progress without a reload, which would delete
+    // this variable.
     browser.run_script("window.isSame = true");
     let upgrade = plugins::working(cluster.temp(), "shown", "1.1.0");
     let id = start_install(
@@ -123,6 +124,7 @@ fn a_rollout_is_followed_promoted_and_undone() {
         "the buttons stand for the commands"
     );
 
+    // A code links to its explanation.
     browser.check_layout("overview");
     browser.click("CANARY_PAUSED");
     browser.wait_for_text("main", "kctl explain CANARY_PAUSED");
@@ -273,6 +275,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     );
     browser.check_layout("plugin");
 
+    // The node's page shows its plugin list and its history, and every list page renders.
     browser.open_path("/nodes/kong-1");
     browser.wait_for_text(
         "#setting",

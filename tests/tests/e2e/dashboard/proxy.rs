@@ -57,6 +57,7 @@ impl Proxy {
         answer
     }
 
+    /// Sends a request such as `GET /` with the cookie. Each of `headers` ends with a line end.
     fn send(&self, request: &str, headers: &str, body: &str) -> TcpStream {
         let host = if headers.contains("Host:") {
             String::new()
@@ -74,6 +75,7 @@ impl Proxy {
         stream
     }
 
+    /// Like [`Self::send`], but returns the whole response.
     fn request(&self, request: &str, headers: &str, body: &str) -> String {
         let mut answer = String::new();
         self.send(request, headers, body)
@@ -111,6 +113,8 @@ fn assert_response(answer: &str, status: &str, expected_text: &str) {
 fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
     let cluster = Cluster::start(1, 1);
     let mut proxy = Proxy::start(&mut cluster.command(&["dashboard", "--no-open"]));
+
+    // Without the complete link, the browser is not logged in.
     assert_response(&proxy.get("/"), "403", "not logged in");
     assert_response(
         &proxy.get(&proxy.link[..proxy.link.len() - 1]),
@@ -165,7 +169,7 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
         assert_response(&post(origin_headers), "403", "came from the dashboard");
     }
 
-    // The member has read the form and answers with its own page.
+    // A form of the same origin reaches the member, which answers with its own page.
     let response = post("Origin: null\r\nSec-Fetch-Site: same-origin");
     assert!(response.contains("content-type: text/html"), "{response}");
     assert!(!response.contains("set-cookie"), "{response}");
@@ -242,6 +246,7 @@ fn the_browser_gets_the_link_of_a_cluster_without_credentials() {
             .then_some(())
     });
 
+    // A fake browser that records the link that it should open.
     let browser = temp.path().join("browser");
     fs::write(&browser, "#!/bin/sh\necho \"$1\" >\"$0.opened\"\n").unwrap();
     fs::set_permissions(&browser, fs::Permissions::from_mode(0o755)).unwrap();

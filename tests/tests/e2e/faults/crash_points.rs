@@ -72,14 +72,18 @@ struct Recording {
     final_state: NodeState,
 }
 
+/// Injects `fault` (`kill`, `error` or `power`) at each point of the shard.
 fn inject_at_points(fault: &str, shard: Shard) {
     let mut machine = Machine::new();
+
+    // Record a round without faults.
     let mut recordings = Change::ALL.map(|change| Recording {
         change,
         points: machine.apply(change),
         final_state: machine.state(),
     });
 
+    // Select the points to test.
     let only_point = std::env::var("KCTL_TEST_POINT").ok();
     if only_point.is_none() {
         assert_points_match_steps(recordings.iter().flat_map(|recording| &recording.points));

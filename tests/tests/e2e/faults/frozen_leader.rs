@@ -12,6 +12,7 @@ const NAME: &str = "steady";
 /// Longer than every lease, every election timeout, and the silence after which a node counts as
 /// lost.
 const FREEZE_TIME: Duration = Duration::from_secs(20);
+/// Three waves, each of which waits for `operation promote` before the next begins.
 const WAVES: [&str; 6] = [
     "--waves",
     "1,50%,100%",

@@ -23,7 +23,8 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
     let wanted_kills = env_number("KCTL_TEST_KILLS", 30);
     let (mut rng, seed) = SeededRng::from_env();
     let replay_command = format!(
-        "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::kills::/)'"
+        "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E \
+         'test(/^faults::kills::/)'"
     );
     println!("{replay_command}");
     let cluster = Cluster::start(1, 2);
@@ -89,6 +90,7 @@ fn run_operations_with_kills(
 ) -> u64 {
     let mut kill_count = 0;
     for round in 0.. {
+        // The command, and the version that Kong runs after it.
         let (args, version): (Vec<&str>, _) = match round % 3 {
             0 => (
                 vec!["plugin", "install", sources[0].to_str().unwrap()],
@@ -124,6 +126,8 @@ fn run_operations_with_kills(
                     .filter(|new_pid| *new_pid > 0 && *new_pid != pid)
             });
         }
+
+        // Despite the kills, the operation succeeds on every node.
         let operation = cluster.wait_until_ended(&id);
         assert!(
             !has_watcher_failed(),

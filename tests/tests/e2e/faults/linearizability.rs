@@ -44,6 +44,7 @@ impl Recorder {
     }
 }
 
+/// Picks a call: mostly a write or a read of a node's boot counter, otherwise one about a plugin.
 fn random_call(rng: &mut SeededRng, unique_id: &str) -> Call {
     let node = |rng: &mut SeededRng| format!("n{}", rng.below(NODES)).parse().unwrap();
     let plugin = |rng: &mut SeededRng| format!("p{}", rng.below(PLUGINS)).parse().unwrap();
@@ -97,6 +98,7 @@ fn pick_member(members: &[Consensus], rng: &mut SeededRng) -> Option<Consensus> 
         .cloned()
 }
 
+/// Makes random calls, one at a time, and records the start and the end of each.
 async fn run_client(
     running_members: RunningMembers,
     recorder: Arc<Recorder>,
@@ -119,6 +121,7 @@ async fn run_client(
         // A stopped member may never answer.
         let answer =
             tokio::time::timeout(Duration::from_secs(2), perform_call(&member, &call)).await;
+        // A write without an answer may still take effect. A read has none.
         let kind = answer.unwrap_or(if call.command().is_some() {
             Kind::Info
         } else {
@@ -206,9 +209,9 @@ async fn record_history(seed: u64) -> Vec<Event> {
         let call = Call::Read {
             node: format!("n{n}").parse().unwrap(),
         };
-        let told: CallResult = leader.with_state(|s| call.read_from(s));
+        let result: CallResult = leader.with_state(|s| call.read_from(s));
         recorder.push(u64::MAX, Kind::Invoke { call });
-        recorder.push(u64::MAX, Kind::Ok { told });
+        recorder.push(u64::MAX, Kind::Ok { told: result });
     }
     drop(members);
     std::mem::take(&mut recorder.events.lock().unwrap())
@@ -219,7 +222,8 @@ async fn client_histories_are_linearizable() {
     let (mut rng, seed) = SeededRng::from_env();
     let rounds = env_number("KCTL_TEST_ROUNDS", 5);
     let replay_command = format!(
-        "KCTL_TEST_ROUNDS={rounds} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::linearizability::/)'"
+        "KCTL_TEST_ROUNDS={rounds} KCTL_TEST_SEED={seed} ./tests/run -P long -E \
+         'test(/^faults::linearizability::/)'"
     );
     let mut ok = 0;
     let mut fail = 0;
@@ -240,13 +244,17 @@ async fn client_histories_are_linearizable() {
             let lines: Vec<_> = history.iter().map(|e| json!(e).to_string()).collect();
             std::fs::write(&path, lines.join("\n")).unwrap();
             panic!(
-                "not linearizable: no order can continue with the calls of lines {stuck:?} of {0}\nsee: cargo run -p kctl-tests --bin history -- {0}\nagain: {replay_command}",
+                "not linearizable: no order can continue with the calls of lines {stuck:?} of \
+                 {0}\n\
+                 see: cargo run -p kctl-tests --bin history -- {0}\n\
+                 again: {replay_command}",
                 path.display()
             );
         }
     }
 
     println!("{ok} calls with a result, {fail} without effect, {info} unknown; {replay_command}");
+    // Without enough results, and some failures, the histories would prove little.
     assert!(ok > 100, "too few results; {replay_command}");
     assert!(fail + info > 0, "no call failed; {replay_command}");
 }

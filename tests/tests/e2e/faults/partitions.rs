@@ -6,7 +6,7 @@
 use std::fs;
 use std::time::Instant;
 
-use kctl_tests::network_cluster::{MEMBERS, NODES, NetworkCluster, WORKSTATION};
+use kctl_tests::network_cluster::{Encryption, MEMBERS, NODES, NetworkCluster, WORKSTATION};
 use kctl_tests::{plugins, until};
 
 use crate::fixtures::exit_code;
@@ -22,7 +22,7 @@ const REMOVE_PLUGIN: &[&str] = &[
 
 #[test]
 fn a_disconnected_leader_is_replaced_and_commits_nothing() {
-    let Some(net) = NetworkCluster::start(false) else {
+    let Some(net) = NetworkCluster::start(Encryption::Off) else {
         return;
     };
     let source = plugins::working(net.dir.path(), "remote", "1.0.0");
@@ -68,7 +68,7 @@ fn a_disconnected_leader_is_replaced_and_commits_nothing() {
 
 #[test]
 fn a_leader_that_can_send_but_not_receive_is_replaced() {
-    let Some(net) = NetworkCluster::start(false) else {
+    let Some(net) = NetworkCluster::start(Encryption::Off) else {
         return;
     };
     let old_leader = net.leader(None);
@@ -106,7 +106,7 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
 
 #[test]
 fn a_disconnected_agent_is_named_and_catches_up() {
-    let Some(net) = NetworkCluster::start(false) else {
+    let Some(net) = NetworkCluster::start(Encryption::Off) else {
         return;
     };
     let source = plugins::working(net.dir.path(), "remote", "1.0.0");

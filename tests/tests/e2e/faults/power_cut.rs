@@ -218,9 +218,11 @@ fn run_power_cuts(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, String>
 
         // Every write that was acknowledged before the last cut must be on the disk.
         let recovered = members.counters("found");
-        let lost = acknowledged
-            .iter()
-            .find(|(node, boot)| recovered.get(*node).is_none_or(|f| f < boot));
+        let lost = acknowledged.iter().find(|(node, boot)| {
+            recovered
+                .get(*node)
+                .is_none_or(|stored_boot| stored_boot < boot)
+        });
         if let Some((node, boot)) = lost {
             let now = recovered.get(node);
             return Err(format!(
@@ -279,10 +281,10 @@ fn a_store_that_does_not_sync_loses_acknowledged_writes() {
 #[test]
 #[ignore = "a part of the other tests here"]
 fn members_in_a_process_of_their_own() {
-    let (Ok(dir), Ok(addresses)) = (
-        std::env::var(DIR_VARIABLE),
-        std::env::var(ADDRESSES_VARIABLE),
-    ) else {
+    let Ok(dir) = std::env::var(DIR_VARIABLE) else {
+        return;
+    };
+    let Ok(addresses) = std::env::var(ADDRESSES_VARIABLE) else {
         return;
     };
     let addresses: Vec<_> = addresses.split(',').map(str::to_owned).collect();
@@ -298,6 +300,7 @@ fn print_line(line: &str) {
         .unwrap();
 }
 
+/// The write under test: it sets the node's start counter to `boot`.
 fn register(node: u64, boot: u64) -> Change {
     let node = NodeId::parse(&format!("n{node}")).unwrap();
     let group = GroupName::parse("default").unwrap();
@@ -325,6 +328,8 @@ async fn run_members(dir: &Path, addresses: &[String]) {
         print_line(&format!("found {node} {boot}"));
     }
     print_line("ready");
+
+    // Continue above all stored counters.
     let first = found.iter().map(|(_, boot)| *boot).max().unwrap_or(0) + 1;
     let tasks = (0..WRITERS).map(|writer| {
         let leader = leader.clone();

@@ -1,6 +1,9 @@
 //! Kills members and agents at random moments of a removal, and checks the order of its steps all
 //! the time.
 //!
+//! A removal first deletes the plugin's entities (its configurations in Kong), then takes it out
+//! of every kong.conf and reloads, and deletes its files last.
+//!
 //! `KCTL_TEST_KILLS` sets the number of kills (default 30) and `KCTL_TEST_SEED` their moments. The
 //! test prints both, so that a failure can be repeated.
 
@@ -50,7 +53,9 @@ fn check_removal_order(
     let running_node = nodes
         .iter()
         .find(|n| cluster.loaded_version(n, NAME).is_some());
-    if let (Some(purged_node), Some(other)) = (purged_node, listing_node.or(running_node)) {
+    if let Some(purged_node) = purged_node
+        && let Some(other) = listing_node.or(running_node)
+    {
         return Err(format!(
             "{} has no files of the plugin while {} lists or runs it",
             purged_node["id"], other["id"]
@@ -76,6 +81,7 @@ fn kill_random_processes(cluster: &Cluster, rng: &mut SeededRng) -> u64 {
     let dev = cluster.dev_json();
     let pids = |list: &str, key: &str| -> Vec<Value> {
         let all = dev[list].as_array().unwrap().iter().map(|p| p[key].clone());
+        // A process that does not run has the pid 0.
         all.filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0))
             .collect()
     };
@@ -123,7 +129,8 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
     let wanted_kills = env_number("KCTL_TEST_KILLS", 30);
     let (mut rng, seed) = SeededRng::from_env();
     let replay_command = format!(
-        "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::removal_kills::/)'"
+        "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E \
+         'test(/^faults::removal_kills::/)'"
     );
     println!("{replay_command}");
     let cluster = Cluster::start(3, NODES);

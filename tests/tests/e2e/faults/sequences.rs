@@ -108,7 +108,9 @@ fn assert_passes(script: &Script) {
         text += &format!("\n{:18} # {}", command.as_str(), lines.join("; "));
     }
     panic!(
-        "{message}\n\nKCTL_TEST_SCRIPT='{text}\n' ./tests/run sequences::a_given_script --run-ignored all\n"
+        "{message}\n\n\
+         KCTL_TEST_SCRIPT='{text}\n\
+         ' ./tests/run sequences::a_given_script --run-ignored all\n"
     );
 }
 

@@ -140,6 +140,8 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
         &handler,
     ];
     add_modules_to_kong(&cluster, &cluster.nodes()[0], &modules);
+
+    // Writes a rock that provides one module, and returns its directory.
     let write_library = |module: &str| {
         let root = cluster.temp().join(module);
         fs::create_dir_all(&root).unwrap();

@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 use crate::fixtures::exit_code;
 use crate::fixtures::output::{assert_contains, wait_for_status};
 
-/// Where the control plane listens for data planes: the address of its proxy, because a control
-/// plane has none.
+/// Where the control plane listens for data planes. It serves no clients, so it can reuse the
+/// node's proxy address.
 fn cluster_address(control: &Value) -> &str {
     str_field(control, "proxy").strip_prefix("http://").unwrap()
 }
@@ -135,6 +135,7 @@ fn a_control_plane_knows_a_plugin_in_go_without_running_it() {
     install("1.0.0");
     go::guard_route(&nodes[0], go::NAME);
     go::wait_until_guarded(&nodes[1..]);
+    // Only the data plane runs the plugin's server, and its clients do not notice an upgrade.
     assert_eq!(server_counts(), [0, 1]);
     assert_eq!(
         go::wrong_statuses_during(&nodes[1..], || drop(install("1.1.0"))),
@@ -201,11 +202,11 @@ fn a_change_waits_for_a_data_plane_that_is_cut_off() {
             let are_revisions_applied = configs["revisions"]
                 .as_array()?
                 .iter()
-                .all(|r| r["applied"] == true);
+                .all(|revision| revision["applied"] == true);
             let have_operations_ended = operations
                 .as_array()?
                 .iter()
-                .all(|o| o["phase"] == "Succeeded");
+                .all(|operation| operation["phase"] == "Succeeded");
             (are_revisions_applied && have_operations_ended).then_some(())
         });
     }
@@ -217,6 +218,8 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let control = cluster.nodes()[0].clone();
     let certificate = make_control_plane(&cluster, &control);
+
+    // The control plane is in the group `default`, and two data planes are in `edge`.
     let nodes_and_agents = ["edge-1", "edge-2"].map(|id| {
         let (home, config) = new_node_in(&cluster, id, "edge");
         let conf = home.join("kong.conf");
@@ -338,8 +341,8 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
     assert_contains(&change("undo", &[]).ok(), "upload schema.lua");
 }
 
-/// A control plane, and a data plane that reaches it through the relay.
-fn start_with_relay(data_lines: &[(&str, &str)]) -> (Cluster, Relay) {
+/// Starts a control plane, and a data plane that reaches it through a relay that tests can cut.
+fn start_with_relay(data_plane_settings: &[(&str, &str)]) -> (Cluster, Relay) {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
     let certificate = make_control_plane(&cluster, &nodes[0]);
@@ -348,7 +351,7 @@ fn start_with_relay(data_lines: &[(&str, &str)]) -> (Cluster, Relay) {
         &nodes[1],
         &json!({ "proxy": format!("http://{}", relay.address) }),
         &certificate,
-        data_lines,
+        data_plane_settings,
     );
     wait_for_data_planes(&nodes[0], 1);
     (cluster, relay)
@@ -381,7 +384,7 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
     );
 
     // Data planes never get a disabled plugin, so this waits only for the revision before.
-    let waits = until("the new agent", || {
+    let output = until("the new agent", || {
         let output = cluster.kctl(&[
             "config",
             "set",
@@ -396,8 +399,8 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
             .contains(&output.code)
             .then_some(output)
     });
-    assert_eq!(waits.code, exit_code::IN_PROGRESS, "{waits:?}");
-    assert!(waits.stderr.contains("data plane kong-2"), "{waits:?}");
+    assert_eq!(output.code, exit_code::IN_PROGRESS, "{output:?}");
+    assert!(output.stderr.contains("data plane kong-2"), "{output:?}");
 
     cluster
         .kctl(&["config", "undo", "--to", "1", "--timeout", "20s"])

@@ -132,9 +132,12 @@ fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
         &cluster,
         &write_outdated_release(&cluster, "alpha", "1.0.0"),
     );
+
+    // kong-1 is down and cannot load 1.0.0, kong-2 is only down, and kong-3 runs.
     upgrade_kong(&cluster, &nodes[0]);
     stop_and_wait(&cluster, &nodes[1]);
 
+    // The fix reaches all nodes, and is then aborted.
     let fix = plugins::working(cluster.temp(), "alpha", "2.0.0");
     let args = [
         "plugin",

@@ -15,7 +15,7 @@ use crate::fixtures::exit_code;
 /// Lua code that works on Kong 3.4, but not on 3.9, where the module has moved.
 const REQUIRE_OLD_MODULE: &str = "require 'kong.tracing.propagation'";
 
-/// A cluster of stand-ins for Kong 3.4; `None` if the tests run with a real Kong.
+/// A cluster of stand-ins (simulated Kongs) for 3.4; `None` if the tests run with a real Kong.
 fn start_kong_3_4_cluster(nodes: usize) -> Option<Cluster> {
     if std::env::var_os("KCTL_TEST_KONG").is_some() {
         skip("it needs the stand-in, which plays two versions of Kong");
@@ -61,15 +61,18 @@ fn install_by_hand(
 /// Replaces Kong's executable with that of a version in a LuaRocks tree, as a package would.
 fn replace_kong_executable(cluster: &Cluster, version: &str) {
     let tree = cluster.temp().join(format!("tree-{version}"));
+    // The tree has Kong, its dependency `lpeg`, and an unrelated rock. `R` marks one as installed.
     let manifest = format!(
         "dependencies = {{ kong = {{ ['{version}-0'] = {{ {{ name = 'lpeg' }} }} }} }}\n\
-         repository = {{ kong = {{ ['{version}-0'] = R }}, lpeg = {{ ['1.1.0-2'] = R }}, added = {{ ['1-1'] = R }} }}"
+         repository = {{ kong = {{ ['{version}-0'] = R }}, lpeg = {{ ['1.1.0-2'] = R }}, \
+         added = {{ ['1-1'] = R }} }}"
     );
     write(
         &tree.join("lib/luarocks/rocks-5.1/manifest"),
         &manifest.replace('R', "{ { arch = 'installed' } }"),
     );
 
+    // The stand-in takes its version from the name of its executable.
     let kong = tree.join(format!("kong-{version}"));
     let script = tree.join("script");
     let _exists = symlink(kctl_binary(), &kong);
@@ -104,6 +107,18 @@ fn wait_for_restart_warnings(cluster: &Cluster, expected: &[&str]) -> Value {
     })
 }
 
+/// `PLUGIN VERDICT RULE…` for one plugin's lint report. Leaves out notes, and the warning that the
+/// test plugins share one priority.
+fn summarize(report: &Value) -> String {
+    let mut words = vec![str_field(report, "plugin"), str_field(report, "verdict")];
+    for finding in report["findings"].as_array().unwrap() {
+        if finding["severity"] != "note" && finding["rule"] != "PRIORITY_TAKEN" {
+            words.push(str_field(finding, "rule"));
+        }
+    }
+    words.join(" ")
+}
+
 #[test]
 fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
     let Some(cluster) = start_kong_3_4_cluster(1) else {
@@ -118,7 +133,8 @@ fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
     // that it brings.
     install_by_hand(&cluster, &cluster.nodes()[0], "", &[]);
     let fallback = format!(
-        "if not pcall(require, 'kong.observability.tracing.propagation') then {REQUIRE_OLD_MODULE} end"
+        "if not pcall(require, 'kong.observability.tracing.propagation') \
+         then {REQUIRE_OLD_MODULE} end"
     );
     let require_in_log_phase =
         |module: &str| format!("function Handler:log() require '{module}' end");
@@ -162,21 +178,9 @@ fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
         .kctl(&[&["plugin", "install", "--all-nodes"], &sources[..]].concat())
         .ok();
 
+    // For Kong 3.9, only the plugins that can do without the old module still load.
     let output = lint(&["--kong", "3.9", "-o", "json"]);
     let reports: Vec<Value> = serde_json::from_str(&output.stdout).unwrap();
-    let summarize = |report: &Value| {
-        let findings = report["findings"].as_array().unwrap().iter();
-        let relevant_findings =
-            findings.filter(|f| f["severity"] != "note" && f["rule"] != "PRIORITY_TAKEN");
-        let rules: String = relevant_findings
-            .map(|finding| format!(" {}", str_field(finding, "rule")))
-            .collect();
-        format!(
-            "{} {}{rules}",
-            str_field(report, "plugin"),
-            str_field(report, "verdict")
-        )
-    };
     let expected = [
         "at-load refused MODULE_NOT_FOUND",
         "borrows refused MODULE_GONE",
@@ -192,6 +196,7 @@ fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
     assert_eq!(output.code, exit_code::ERROR);
     assert_eq!(reports[0]["nodes"], json!(["kong-1"]));
 
+    // The last line sums up: `✔` if all is well, and `?` if kctl cannot tell.
     let last_line = |extra_args: &[&str]| lint(extra_args).ok().lines().last().unwrap().to_owned();
     assert_eq!(
         last_line(&["--kong", "3.4"]),
@@ -249,6 +254,7 @@ fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
         );
     }
 
+    // The node reports Kong's own rocks, without the unrelated one.
     let rocks = json!({ "kong": "3.9.1-0", "lpeg": "1.1.0-2" });
     until("the rocks", || {
         (cluster.json(&["node", "get", "kong-1"])["kong_rocks"] == rocks).then_some(())

@@ -2,6 +2,8 @@
 //!
 //! A migration may have a second part (`teardown`), which `kong migrations finish` runs. kctl runs
 //! it only when no node needs the former tables, and never runs a migration outside its plan.
+//!
+//! An operation continues without an *excused* node, which catches up later.
 
 use std::fs;
 
@@ -113,6 +115,7 @@ fn migrations_of_kong_itself_are_named_and_never_run() {
         );
         assert!(!output.stderr.contains("Kong said"), "{output:?}");
 
+        // The doctor does not run it either.
         let doctor = [
             "doctor",
             "--local",

@@ -1,7 +1,7 @@
 //! Nodes with an auth plugin in a plugin server that was set up by hand.
 //!
 //! Kong starts that server, and replaces it at each reload. kctl must start no further one, for
-//! example in a scratch Kong, and must report a server that is down.
+//! example in the temporary Kong of a preflight, and must report a server that is down.
 //!
 //! With a real Kong, `KCTL_TEST_GO_AUTH` names a build of that plugin with go-pdk; see
 //! `src/bin/plugin_server.rs`.
@@ -34,8 +34,8 @@ struct NodeWithServer {
 }
 
 impl NodeWithServer {
-    /// One node whose only route needs a key. It also has the Lua plugin `handmade`. A real Kong
-    /// has its own version.
+    /// Starts one node whose only route needs a key. It also has the Lua plugin `handmade`. A real
+    /// Kong ignores `version`.
     fn start(version: &str) -> Option<Self> {
         let is_real = std::env::var_os("KCTL_TEST_KONG").is_some();
         let program = match std::env::var_os("KCTL_TEST_GO_AUTH") {
@@ -61,7 +61,9 @@ impl NodeWithServer {
 
         // The start script records its pid, and fails while a file `broken` exists.
         let script = format!(
-            "echo $$ >>{dir}/pids\n[ -e {dir}/broken ] && exit 3\nexec {program} -kong-prefix {dir}\n"
+            "echo $$ >>{dir}/pids\n\
+             [ -e {dir}/broken ] && exit 3\n\
+             exec {program} -kong-prefix {dir}\n"
         );
         fs::write(server_dir.join("start"), script).unwrap();
         let lua = plugins::working(cluster.temp(), "handmade", "1.0.0");
@@ -222,6 +224,7 @@ fn a_dead_socket_and_a_server_that_exits_are_named() {
     let Some(fixture) = NodeWithServer::start("3.4.2") else {
         return;
     };
+    // A real Kong may have another version. The report says what the outage means for that one.
     let is_kong_3_4 = fixture
         .cluster
         .json(&["node", "get", str_field(&fixture.node, "id")])["kong_version"]
@@ -240,9 +243,11 @@ fn a_dead_socket_and_a_server_that_exits_are_named() {
         }
     };
 
+    // The socket is gone.
     fs::remove_file(fixture.server_dir.join("go-auth.socket")).unwrap();
     assert_reported("`go-auth` does not listen");
 
+    // The server exits, and cannot start again.
     fs::write(fixture.server_dir.join("broken"), "").unwrap();
     kill(&fixture.started_server_pids()[0].into());
     assert_ne!(probe_statuses(&fixture.node), EXPECTED_STATUSES);

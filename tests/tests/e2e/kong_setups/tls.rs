@@ -185,6 +185,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
             &[(&verify_setting, "on"), (&ca_setting, &cert)],
         );
 
+        // The doctor needs the certificate with its own key.
         let doctor_with_key = |key| {
             doctor(
                 &cluster,

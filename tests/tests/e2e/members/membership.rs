@@ -1,5 +1,7 @@
 //! Members join and leave the control plane, and a cluster is restored from a backup, while Kong
 //! keeps running.
+//!
+//! Members are the Raft replicas. Each also stores the *artifacts*, the archives of all releases.
 
 use std::path::{Path, PathBuf};
 
@@ -209,6 +211,7 @@ fn a_founder_that_lost_its_data_ends_and_is_replaced() {
     stop(&founder["pid"]);
     std::fs::remove_dir_all(founder["data_dir"].as_str().unwrap()).unwrap();
 
+    // It refuses to start empty under its old id, and names the way out.
     let mut restarted_member = Daemon::member(&cluster.member_config(id));
     assert_eq!(
         until("the member to end", || restarted_member.try_exit_code()),
@@ -247,15 +250,15 @@ fn other_member_id(cluster: &Cluster, excluded_ids: &[u64]) -> u64 {
 fn restoring_an_older_backup_does_not_change_the_nodes() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let root = cluster.temp();
-    let good = |name: &str, version: &str| plugins::working(root, name, version);
-    cluster.install(&good("kept", "1.0.0")).ok();
-    cluster.install(&good("moved", "1.0.0")).ok();
+    let write_release = |name: &str, version: &str| plugins::working(root, name, version);
+    cluster.install(&write_release("kept", "1.0.0")).ok();
+    cluster.install(&write_release("moved", "1.0.0")).ok();
     let backup_file = root.join("backup.tar");
     take_backup(&cluster, &backup_file);
 
     // After the backup, one plugin is added, one upgraded and one removed.
-    cluster.install(&good("later", "1.0.0")).ok();
-    cluster.install(&good("moved", "2.0.0")).ok();
+    cluster.install(&write_release("later", "1.0.0")).ok();
+    cluster.install(&write_release("moved", "2.0.0")).ok();
     cluster.remove("kept").ok();
     let before = snapshot_nodes(&cluster);
 

@@ -1,5 +1,6 @@
 //! The boot gate: `kctl-node-agent sync --once` runs before Kong starts, and brings the plugins'
-//! files and kong.conf up to date.
+//! files and kong.conf up to date. It follows the node's *spec*, the desired state that it gets
+//! from the control plane.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -79,6 +80,8 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     cluster
         .install(&plugins::working(cluster.temp(), "second", "1.0.0"))
         .ok();
+
+    // The first run updates the new node, and the second has nothing to do.
     let (home, config) = new_node(&cluster, "kong-9");
     let output = sync(&config, &[]);
     assert_eq!(output.code, 0, "{output:?}");
@@ -96,6 +99,7 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
         "sync must not start Kong"
     );
 
+    // Kong starts with both plugins, so its agent only has to verify them.
     let conf = home.join("kong.conf");
     let prefix = home.join("prefix");
     let kong = configured_kong_bin(&cluster, &config);
@@ -315,10 +319,13 @@ fn sync_fails_and_changes_nothing_if_the_plugin_list_does_not_load() {
     assert!(output.stderr.contains("ghost"), "{output:?}");
     assert_eq!(fs::read_to_string(&conf).unwrap(), text);
 
+    // With `--best-effort` the gate only warns.
     let output = sync(&config, &["--best-effort"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stderr.contains("--best-effort"), "{output:?}");
     assert_eq!(fs::read_to_string(&conf).unwrap(), text);
+
+    // `--once` is required.
     let usage = Command::new(kctl_binary())
         .args(["node-agent", "sync", "--config", "/x"])
         .output()

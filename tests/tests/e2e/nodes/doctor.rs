@@ -108,7 +108,9 @@ fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
         (
             "OLD_STYLE_PLUGIN",
             Some(
-                "local Base = require \"kong.plugins.base_plugin\"\nlocal H = Base:extend()\nreturn H",
+                "local Base = require \"kong.plugins.base_plugin\"\n\
+                 local H = Base:extend()\n\
+                 return H",
             ),
             Some("return { no_consumer = true, fields = { key = { type = \"string\" } } }"),
         ),
@@ -130,7 +132,9 @@ fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
         (
             "INIT_WORKER_FAILED",
             Some(
-                "local H = { PRIORITY = 1, VERSION = \"1.0.0\" }\nfunction H:init_worker() error(\"boom\") end\nreturn H",
+                "local H = { PRIORITY = 1, VERSION = \"1.0.0\" }\n\
+                 function H:init_worker() error(\"boom\") end\n\
+                 return H",
             ),
             Some(SCHEMA),
         ),
@@ -291,6 +295,7 @@ fn only_ignored_settings_cause_warnings() {
         "{fix}"
     );
 
+    // A file that Kong cannot read at all is an error.
     let utf16: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(node.conf(), utf16).unwrap();
     assert_eq!(
@@ -531,8 +536,10 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
     assert_eq!(exit_status, exit_code::ERROR, "{report:#}");
     assert_eq!(finding_codes(&report)[0], "KONG_NOT_FOUND", "{report:#}");
 
-    // The files are enough to find this.
+    // Even without a Kong, the doctor sees that `ghost` has no files.
     assert!(finding_codes(&report).contains(&"NO_HANDLER"), "{report:#}");
+
+    // Unusable contents of kong.conf. `None` deletes the file.
     for (code, text) in [
         ("CONF_EMPTY", Some(String::new())),
         ("CONF_UNPARSABLE", Some(format!("{}[\n", node.read_conf()))),
@@ -564,6 +571,7 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
         node.write_conf(&before);
     }
 
+    // `--conf` needs `--local`.
     let usage = Command::new(kctl_binary())
         .args(["doctor", "--conf", "/x"])
         .output()

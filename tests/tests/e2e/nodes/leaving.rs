@@ -26,10 +26,7 @@ fn start_with_plugin_in_use() -> (Cluster, WebServer) {
         .install(&plugins::working(cluster.temp(), "used", "1.0.0"))
         .ok();
     let upstream = WebServer::start(cluster.temp(), None);
-    upstream.fail(
-        "",
-        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
-    );
+    upstream.respond_with(200);
     use_on_route_to(&cluster, "used", &upstream.url);
     wait_until_served(&cluster.nodes(), Some("1.0.0"));
     (cluster, upstream)

@@ -66,6 +66,8 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
     assert!(cluster.plugin_files(&lost_node, "golden").is_empty());
 }
 
+/// A barrier is the check that ends a step of an operation. While two agents claim one node's id,
+/// the operation must wait.
 #[test]
 fn no_barrier_passes_while_a_clone_runs() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
@@ -125,6 +127,8 @@ fn a_plugin_that_the_boot_gate_placed_does_not_count_as_installed_by_hand() {
     cluster
         .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
+
+    // The boot gate, which runs before Kong starts, puts the plugin on a new node.
     let (_, config) = new_node(&cluster, "late");
     let gate = Command::new(kctl_binary())
         .args(["node-agent", "sync", "--once", "--config"])

@@ -83,6 +83,7 @@ fn nested_plugins_are_adopted_in_linked_files() {
     let draft = declarative_file(&nodes[0]).with_extension("new");
     fs::write(&draft, "the owner's").unwrap();
 
+    // An adoption keeps the values of a plugin on a service, on a route and on a consumer.
     for plugin in ["cors", "key-auth", "rate-limiting"] {
         let before = only_config(&cluster, plugin);
         kctl_ok(
@@ -100,6 +101,7 @@ fn nested_plugins_are_adopted_in_linked_files() {
         );
     }
 
+    // An edit and an undo keep the link, and the user's other file.
     kctl_ok(
         &cluster,
         "config set rate-limiting hour=8 --consumer acme -y --timeout 30s",

@@ -107,6 +107,7 @@ fn a_config_that_takes_a_planned_id_is_not_overwritten() {
     put_untagged_key_auth(&cluster, &id);
     kctl_ok(&cluster, "group unhold");
 
+    // The history shows the revision as applied without that one configuration.
     kctl_tests::until("the refusal", || {
         kctl_ok(&cluster, "config history")
             .stdout
@@ -172,6 +173,7 @@ fn a_directory_holds_the_files_of_two_teams() {
     let limit =
         "consumers: [{custom_id: acme, plugins: [{name: rate-limiting, config: {hour: 7}}]}]";
 
+    // One file for each team, and an invalid one that kctl must ignore for its extension.
     for (name, tag, rest) in [
         ("red/a.yml", "red", "plugins: [{name: cors}]"),
         ("b.yaml", "blue", limit),
@@ -193,6 +195,8 @@ fn a_directory_holds_the_files_of_two_teams() {
         &cluster,
         &format!("apply -y --prune -f {}/red", teams.display()),
     );
+
+    // The limit belongs to the consumer with that custom id.
     kctl_ok(
         &cluster,
         "config set rate-limiting day=9 --consumer custom_id=acme -y",
@@ -207,7 +211,11 @@ fn plans_mask_values_from_the_environment() {
     let cluster = Cluster::start(1, 1);
     let [file, plan] =
         ["a.yml", "plan"].map(|name| cluster.temp().join(name).display().to_string());
-    let text = "_format_version: '3.0'\nplugins:\n- name: cors\n  config:\n    headers: ['x-${{ env \"DECK_X\" }}']\n";
+    let text = "_format_version: '3.0'\n\
+        plugins:\n\
+        - name: cors\n  \
+        config:\n    \
+        headers: ['x-${{ env \"DECK_X\" }}']\n";
     fs::write(&file, text).unwrap();
     let stdout_with_env = |value: &str, args: &[&str]| {
         String::from_utf8(

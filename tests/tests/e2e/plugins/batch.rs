@@ -144,6 +144,7 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         "beta must not be installed without alpha"
     );
 
+    // `--name` cannot apply to several plugins.
     let output = install(&cluster, &["beta", "gamma"], &["--name", "beta"]);
     assert_eq!(output.code, exit_code::USAGE, "{output:?}");
     assert!(output.stderr.contains("SEVERAL_PLUGINS"), "{output:?}");
@@ -253,6 +254,8 @@ fn a_failed_install_rolls_the_whole_batch_back() {
     let root = cluster.temp();
     install(&cluster, &["alpha"], &[]).ok();
     let nodes = cluster.nodes();
+
+    // This file makes the plugin `moody` fail on the third node.
     std::fs::write(
         format!("{}/poison", nodes[2]["prefix"].as_str().unwrap()),
         "",
@@ -303,7 +306,8 @@ fn a_failed_install_rolls_the_whole_batch_back() {
 fn write_with_shared_module(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
     let code = format!(
         "assert(require('motto') == '{version}')\n\
-         function Handler:init_worker() assert(not io.open(ngx.config.prefix() .. '/{name}-{version}'), 'poisoned') end"
+         function Handler:init_worker() assert(not io.open(ngx.config.prefix() \
+         .. '/{name}-{version}'), 'poisoned') end"
     );
     let root = plugins::with_code(cluster.temp(), name, version, &code);
     std::fs::write(root.join("motto.lua"), format!("return '{version}'")).unwrap();
@@ -338,6 +342,8 @@ fn assert_both_run(cluster: &Cluster, version: &str) {
 fn plugins_change_a_shared_module_in_one_reload_and_roll_back_together() {
     let cluster = Cluster::start(1, 2);
     install_both(&cluster, "1.0.0", &[]).ok();
+
+    // One plugin alone cannot change the module that the other needs too.
     cluster
         .install(&write_with_shared_module(&cluster, "seal", "2.0.0"))
         .fails_with("MODULE_CONFLICT");

@@ -53,6 +53,7 @@ fn answer_request(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
         "/loop" => stream.write_all(head("302 Found", "Location: /loop\r\n").as_bytes()),
         "/endless.rock" => {
             stream.write_all(head("200 OK", "").as_bytes())?;
+            // One MiB more than kctl accepts.
             let block = vec![b'x'; 1 << 20];
             (0..=MAX_ARTIFACT >> 20).try_for_each(|_| stream.write_all(&block))
         }
@@ -260,7 +261,8 @@ fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
         let local = plugins::working(dir, "local", version);
         let file = dir.join("kong.yaml");
         let plugin_list = format!(
-            "[{{name: probe, source: {url:?}}}, {{name: local, version: {version}, source: {local:?}}}]"
+            "[{{name: probe, source: {url:?}}}, {{name: local, version: {version}, \
+             source: {local:?}}}]"
         );
         std::fs::write(
             &file,

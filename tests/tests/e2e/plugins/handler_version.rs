@@ -21,7 +21,8 @@ fn write_repository(root: &Path, name: &str, version: &str, handler_version: &st
     let module =
         |part: &str| format!("['kong.plugins.{name}.{part}'] = 'kong/plugins/{name}/{part}.lua'");
     let rockspec = format!(
-        "package = '{name}' version = '{version}-1' source = {{ url = 'git://x' }}\nbuild = {{ modules = {{ {}, {} }} }}\n",
+        "package = '{name}' version = '{version}-1' source = {{ url = 'git://x' }}\n\
+         build = {{ modules = {{ {}, {} }} }}\n",
         module("handler"),
         module("schema")
     );

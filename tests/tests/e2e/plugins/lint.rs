@@ -113,6 +113,8 @@ fn all_output_formats_report_the_same_findings() {
 
     let rules = run["tool"]["driver"]["rules"].as_array().unwrap();
     assert!(rules.iter().any(|r| r["id"] == result["ruleId"]));
+
+    // Every format fails on the finding. Invalid options are usage errors.
     for (args, exit_status) in [
         (&["-o", "yaml"][..], exit_code::ERROR),
         (&["-o", "jsonl"], exit_code::ERROR),
@@ -134,12 +136,15 @@ fn all_output_formats_report_the_same_findings() {
 fn the_kong_version_and_the_policy_change_the_findings() {
     let temp = tempfile::tempdir().unwrap();
     // Kong 3.0 removed the base plugin.
-    let old_handler = "local B = require 'kong.plugins.base_plugin'\nlocal H = B:extend()\nH.PRIORITY = 7001\nreturn H\n";
+    let old_handler = "local B = require 'kong.plugins.base_plugin'\n\
+        local H = B:extend()\n\
+        H.PRIORITY = 7001\n\
+        return H\n";
     let path = write_plugin(temp.path(), "probe", old_handler);
     lint(&path, &["--kong", "2.8"]).ok();
-    let now = lint(&path, &["--kong", "3.x", "-o", "json"]);
-    assert_eq!(now.code, exit_code::ERROR);
-    assert_eq!(json(&now)[0]["findings"][0]["rule"], "BASE_PLUGIN_GONE");
+    let output = lint(&path, &["--kong", "3.x", "-o", "json"]);
+    assert_eq!(output.code, exit_code::ERROR);
+    assert_eq!(json(&output)[0]["findings"][0]["rule"], "BASE_PLUGIN_GONE");
 
     // A policy turns a warning into an error, or switches it off.
     let shell =
@@ -340,16 +345,16 @@ fn modules_beside_a_plugin_cause_no_errors() {
     assert!(rules.contains(&"DEPENDENCY"), "{rules:?}");
 
     // With `--allow-shadow` the plugin's copy is loaded instead of Kong's module.
-    let meant = lint(root, &["--allow-shadow", "-o", "json"]);
+    let output = lint(root, &["--allow-shadow", "-o", "json"]);
     assert_eq!(
-        json(&meant)[0]["findings"][0]["rule"],
+        json(&output)[0]["findings"][0]["rule"],
         "LOAD_ERROR",
-        "{meant:?}"
+        "{output:?}"
     );
     assert_eq!(
-        json(&meant)[0]["findings"][0]["file"],
+        json(&output)[0]["findings"][0]["file"],
         "resty/http.lua",
-        "{meant:?}"
+        "{output:?}"
     );
 }
 
@@ -361,7 +366,8 @@ fn an_invalid_rockspec_does_not_hide_errors_of_the_plugin() {
         "probe",
         "return { PRIORITY = 'high', VERSION = '1.0.0' }",
     );
-    let spec = "package = 'kong-plugin-probe' version = '1.0.0-1' source = { url = 'git://x' } build = { type = 'make' }";
+    let spec = "package = 'kong-plugin-probe' version = '1.0.0-1' source = { url = 'git://x' } \
+        build = { type = 'make' }";
     std::fs::write(root.join("kong-plugin-probe-1.0.0-1.rockspec"), spec).unwrap();
     let output = lint(&root, &["-o", "json"]);
     let report = &json(&output)[0];
@@ -382,8 +388,9 @@ fn an_invalid_rockspec_does_not_hide_errors_of_the_plugin() {
 fn rockspecs_run_without_side_effects() {
     let temp = tempfile::tempdir().unwrap();
     let head = "package = 'kong-plugin-probe'\nversion = '1.0.0-1'\nsource = { url = 'git://x' }\n";
-    let good = "local n = 'probe'\nbuild = { modules = { ['kong.plugins.' .. n .. '.handler'] = ('src/%s.lua'):format('h'), \
-                ['kong.plugins.probe.schema'] = 'src/s.lua' } }";
+    let good = "local n = 'probe'\n\
+        build = { modules = { ['kong.plugins.' .. n .. '.handler'] = ('src/%s.lua'):format('h'), \
+        ['kong.plugins.probe.schema'] = 'src/s.lua' } }";
     for (case, source, code) in [
         ("computed", good.to_owned(), None),
         (
@@ -486,8 +493,8 @@ fn an_install_with_lint_errors_changes_nothing() {
     );
 
     // Without the linter, the plugin reaches the node and fails there.
-    let unjudged = cluster.install_without_lint(&broken);
-    assert_eq!(unjudged.code, exit_code::OPERATION_FAILED, "{unjudged:?}");
+    let output = cluster.install_without_lint(&broken);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     let good = plugins::working(root, "probe", "1.0.0");
     let output = cluster.install(&good);
     assert_eq!(output.code, 0, "{output:?}");
@@ -508,7 +515,8 @@ fn an_install_with_lint_errors_changes_nothing() {
 #[test]
 fn conflicting_modules_of_a_repository_are_reported() {
     let temp = tempfile::tempdir().unwrap();
-    let handler = "local both = require \"resty.both\" return { PRIORITY = 7001, VERSION = \"1.0.0\", x = both }";
+    let handler = "local both = require \"resty.both\" return { PRIORITY = 7001, \
+        VERSION = \"1.0.0\", x = both }";
     for (name, text) in [("one", "return 1"), ("two", "return 2")] {
         plugins::write(
             temp.path(),

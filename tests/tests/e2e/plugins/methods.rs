@@ -85,6 +85,8 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
     let tree = root.join("tree");
     let by_hand = root.join("by-hand");
     copy_dir(&plugins::working(root, "manual", "1.0.0"), &by_hand);
+
+    // One plugin for each method, with its flags.
     let methods: [(&str, Vec<&str>); 4] = [
         ("native", vec![]),
         ("rocky", vec!["--method", "luarocks"]),
@@ -359,6 +361,7 @@ fn a_restarted_agent_finishes_an_interrupted_luarocks_run() {
         let operation = cluster.wait_until_ended(output.stdout.trim());
         assert_eq!(operation["phase"], "Succeeded", "{args:?}: {operation:#}");
     };
+    // The agent writes this file to claim the plugin's place in the tree.
     let claim = tree.join("lib/luarocks/kctl/tough.json");
     let first = plugins::working(root, "tough", "1.0.0");
 
@@ -392,6 +395,7 @@ fn a_restarted_agent_finishes_an_interrupted_luarocks_run() {
         "2.0.0",
     );
 
+    // Kill it during the removal too, once the plugin has left kong.conf.
     run_and_kill_agent(&["plugin", "remove", "tough"], &|| {
         !cluster
             .plugins_directive(&cluster.nodes()[0])
@@ -429,6 +433,7 @@ fn files_stay_while_another_plugin_requires_them() {
         assert!(output.status.success(), "{output:?}");
     }
 
+    // `beta` requires a module of `alpha`.
     install(
         &cluster,
         &plugins::working(root, "alpha", "1.0.0"),
@@ -445,6 +450,7 @@ fn files_stay_while_another_plugin_requires_them() {
     .unwrap();
     cluster.install(&beta).ok();
 
+    // The removal of `alpha` keeps its files until `beta` is gone.
     let output = cluster.kctl(&[
         "plugin",
         "remove",

@@ -36,7 +36,8 @@ fn confs(cluster: &Cluster) -> Vec<String> {
 
 /// A plugin that brings a module of its own, `resty.both`.
 fn write_plugin_with_module(root: &Path, name: &str, text: &str) -> std::path::PathBuf {
-    let handler = "local shared = require \"resty.both\"\nreturn { PRIORITY = 801, VERSION = \"1.0.0\", x = shared }\n";
+    let handler = "local shared = require \"resty.both\"\n\
+        return { PRIORITY = 801, VERSION = \"1.0.0\", x = shared }\n";
     let base = plugins::write(root, name, name, Some(handler), Some(plugins::SCHEMA));
     fs::create_dir_all(base.join("resty")).unwrap();
     fs::write(base.join("resty/both.lua"), text).unwrap();

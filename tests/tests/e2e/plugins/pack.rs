@@ -203,9 +203,11 @@ fn build_dependency_rock(dir: &Path) -> PathBuf {
         "return { name = \"bar\" }",
     )
     .unwrap();
-    let spec = "package = \"lua-resty-foo\"\nversion = \"1.0-1\"\nsource = { url = \"file://x\" }\n\
-                build = { type = \"builtin\", modules = { [\"resty.foo\"] = \"lib/resty/foo/init.lua\", \
-                [\"resty.bar\"] = \"lib/resty/bar.lua\" } }\n";
+    let spec = "package = \"lua-resty-foo\"\n\
+        version = \"1.0-1\"\n\
+        source = { url = \"file://x\" }\n\
+        build = { type = \"builtin\", modules = { [\"resty.foo\"] = \"lib/resty/foo/init.lua\", \
+        [\"resty.bar\"] = \"lib/resty/bar.lua\" } }\n";
     std::fs::write(sources.join("lua-resty-foo-1.0-1.rockspec"), spec).unwrap();
 
     for args in [
@@ -277,21 +279,23 @@ fn dependencies_are_packed_with_the_plugin() {
     assert!(modules.iter().all(|m| lua.join(m).exists()));
     assert!(lua.join("kong/plugins/packed_Up/handler.lua").exists());
 
-    // Dependencies that cannot be packed leave no file behind.
+    assert_unusable_dependencies_are_rejected(&temp, source, rock);
+}
+
+/// Packs the plugin `source` with each kind of unusable dependency, and checks that no file is left
+/// behind. `rock` is a valid dependency that has the module `resty.bar`.
+fn assert_unusable_dependencies_are_rejected(temp: &tempfile::TempDir, source: &str, rock: &str) {
     let assert_rejected = |args: &[&str], code: &str| {
         let output = kctl(
             temp.path(),
             &[&["plugin", "pack", "--file", "no.rock"], args].concat(),
         );
-        assert_eq!(
-            output.code,
-            if code == "MODULE_CONFLICT" {
-                exit_code::CONFLICT
-            } else {
-                exit_code::ERROR
-            },
-            "{args:?}: {output:?}"
-        );
+        let expected_exit_code = if code == "MODULE_CONFLICT" {
+            exit_code::CONFLICT
+        } else {
+            exit_code::ERROR
+        };
+        assert_eq!(output.code, expected_exit_code, "{args:?}: {output:?}");
         assert!(output.stderr.contains(code), "{code}: {output:?}");
         assert!(!temp.path().join("no.rock").exists());
     };
@@ -300,19 +304,27 @@ fn dependencies_are_packed_with_the_plugin() {
     std::fs::create_dir(temp.path().join("empty")).unwrap();
     assert_rejected(&[source, "empty"], "NO_MODULES_FOUND");
     assert_rejected(&[source, "absent.rock"], "SOURCE_UNREADABLE");
+
+    // Writes a library whose rockspec has these modules and this build type.
     let write_library = |dir: &str, modules: &str, build: &str| {
         let dir = temp.path().join(dir);
         std::fs::create_dir_all(&dir).unwrap();
         std::fs::write(dir.join("x.lua"), "return 2").unwrap();
         let spec = format!(
-            "package = \"x\"\nversion = \"1-1\"\nsource = {{ url = \"git://x\" }}\nbuild = {{ type = \"{build}\", modules = {{ {modules} }} }}\n"
+            "package = \"x\"\n\
+             version = \"1-1\"\n\
+             source = {{ url = \"git://x\" }}\n\
+             build = {{ type = \"{build}\", modules = {{ {modules} }} }}\n"
         );
         std::fs::write(dir.join("x-1-1.rockspec"), spec).unwrap();
     };
+
+    // A module of Kong's own may be replaced only with `--allow-shadow`.
     write_library("shadow", "[\"resty.core\"] = \"x.lua\"", "builtin");
     assert_rejected(&[source, "shadow"], "MODULE_SHADOWS");
+    let args = [source, "shadow", "--allow-shadow", "--file", "yes.rock"];
     assert_eq!(
-        json(&[source, "shadow", "--allow-shadow", "--file", "yes.rock"])["modules"],
+        pack_json(temp.path(), &args)["modules"],
         serde_json::json!(["resty/core.lua"])
     );
 
@@ -366,8 +378,9 @@ fn write_buildable_repository(dir: &Path, kind: &str) -> PathBuf {
     )
     .unwrap();
     let build = "sed s/@V@/2.1.0/ src/handler.in > src/handler.lua";
-    let install = "mkdir -p $(LUADIR)/kong/plugins/built $(LUADIR)/resty && cp src/*.lua $(LUADIR)/kong/plugins/built/ \
-                 && echo 'return 1' > $(LUADIR)/resty/built.lua";
+    let install = "mkdir -p $(LUADIR)/kong/plugins/built $(LUADIR)/resty && \
+        cp src/*.lua $(LUADIR)/kong/plugins/built/ && \
+        echo 'return 1' > $(LUADIR)/resty/built.lua";
     let build_fields = match kind {
         "make" => {
             let text = format!("all:\n\t{build}\ninstall:\n\t{install}\n");
@@ -377,8 +390,10 @@ fn write_buildable_repository(dir: &Path, kind: &str) -> PathBuf {
         _ => format!("build_command = \"{build}\", install_command = \"{install}\""),
     };
     let spec = format!(
-        "package = \"kong-plugin-built\"\nversion = \"2.1.0-1\"\nsource = {{ url = \"file://x.tar.gz\" }}\nbuild = {{ type = \
-         \"{kind}\", {build_fields} }}\n"
+        "package = \"kong-plugin-built\"\n\
+         version = \"2.1.0-1\"\n\
+         source = {{ url = \"file://x.tar.gz\" }}\n\
+         build = {{ type = \"{kind}\", {build_fields} }}\n"
     );
     std::fs::write(root.join("kong-plugin-built-2.1.0-1.rockspec"), spec).unwrap();
     root
@@ -391,9 +406,9 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
     for kind in ["make", "command"] {
         let root = write_buildable_repository(temp.path(), kind);
         let before = list_files(&root);
-        let text = root.to_str().unwrap();
+        let source = root.to_str().unwrap();
         let out = format!("{kind}.rock");
-        let output = kctl(temp.path(), &["plugin", "pack", text]);
+        let output = kctl(temp.path(), &["plugin", "pack", source]);
         assert_eq!(output.code, exit_code::ERROR, "{output:?}");
         assert!(output.stderr.contains("ROCKSPEC_BUILD_TYPE"), "{output:?}");
         assert!(output.stderr.contains("--allow-build"), "{output:?}");
@@ -403,7 +418,7 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
             &[
                 "plugin",
                 "pack",
-                text,
+                source,
                 "--allow-build",
                 "--file",
                 &out,
@@ -472,26 +487,30 @@ fn a_build_fails_on_a_failing_command_a_hook_or_a_missing_luarocks() {
     let root = write_buildable_repository(temp.path(), "command");
     let spec = root.join("kong-plugin-built-2.1.0-1.rockspec");
     let good = std::fs::read_to_string(&spec).unwrap();
-    let text = root.to_str().unwrap();
+    let source = root.to_str().unwrap();
+
+    // The build command fails.
     let spec_text = good.replace("sed s/", "exit 3; sed s/");
     std::fs::write(&spec, spec_text).unwrap();
-    let output = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
+    let output = kctl(temp.path(), &["plugin", "pack", source, "--allow-build"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
     assert!(output.stderr.contains("BUILD_FAILED"), "{output:?}");
 
+    // The rockspec has a hook.
     std::fs::write(
         &spec,
         format!("{good}hooks = {{ post_install = \"true\" }}\n"),
     )
     .unwrap();
-    let output = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
+    let output = kctl(temp.path(), &["plugin", "pack", source, "--allow-build"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
     assert!(output.stderr.contains("blocked by"), "{output:?}");
 
+    // LuaRocks is not on the path.
     std::fs::write(&spec, good).unwrap();
     let mut command = Command::new(kctl_binary());
     command
-        .args(["plugin", "pack", text, "--allow-build"])
+        .args(["plugin", "pack", source, "--allow-build"])
         .current_dir(temp.path())
         .env("PATH", "/nonexistent");
     let output = KctlOutput::from(command.output().unwrap());

@@ -1,5 +1,7 @@
 //! Commands that use a release in the cluster as their source: `kctl plugin promote` (to another
 //! group), `pull` and `diff`.
+//!
+//! The test plugin is called `x`. Its sources are in directories such as `x-1.0.0`.
 
 mod instances;
 
@@ -48,7 +50,11 @@ struct ProdNode {
 impl ProdNode {
     fn join(cluster: &Cluster) -> Self {
         let (home, agent) = new_node_in(cluster, "prod-1", "prod");
-        let node = json!({"kong": cluster.nodes()[0]["kong"], "conf": home.join("kong.conf"), "prefix": home.join("prefix")});
+        let node = json!({
+            "kong": cluster.nodes()[0]["kong"],
+            "conf": home.join("kong.conf"),
+            "prefix": home.join("prefix"),
+        });
         write(
             &home,
             "kong.yml",
@@ -127,6 +133,8 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     };
     let declaration = Some("[nginx]\nnginx_http_lua_shared_dict = \"x_cache 1m\"\n");
 
+    // Both releases need an nginx setting. The first also replaces a module of Kong's own, which
+    // needs `--allow-shadow`.
     for version in ["1.0.0", "2.0.0"] {
         plugins::with_shared_dict(cluster.temp(), "x", version, "x_cache", declaration);
     }
@@ -222,24 +230,38 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
             "local lib = require 'acme.lib'",
         );
         let schema = format!(
-            "return {{ name = 'x', fields = {{ {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
+            "return {{ name = 'x', fields = {{ {{ config = {{ type = 'record', \
+             fields = {{ {fields} }} }} }} }} }}"
         );
         write(&root, "acme/lib.lua", "return {}");
         for (path, text) in [("schema.lua", schema.as_str())].iter().chain(extra_files) {
             write(&root, &format!("kong/plugins/x/{path}"), text);
         }
     };
+
+    // The second release removes, changes and adds both schema fields and files.
     write_release(
         "1.0.0",
-        "{ gone = { type = 'string' } }, { same = { type = 'boolean' } }, { ttl = { type = 'integer', default = 5 } },
+        "{ gone = { type = 'string' } }, { same = { type = 'boolean' } }, \
+         { ttl = { type = 'integer', default = 5 } },
          { hosts = { type = 'array', elements = { type = 'string' } } }",
-        &[("a.test.lua", "return 1"), ("data/words.txt", "a\n"), ("logo.bin", "\0a")],
+        &[
+            ("a.test.lua", "return 1"),
+            ("data/words.txt", "a\n"),
+            ("logo.bin", "\0a"),
+        ],
     );
     write_release(
         "2.0.0",
-        "{ same = { type = 'boolean', required = false } }, { ttl = { type = 'number', default = 0.5, required = true } },
-         { hosts = { type = 'array', elements = { type = 'record', fields = { { port = { type = 'integer' } } } } } }",
-        &[("data/words.txt", "a\n"), ("logo.bin", "\0b"), ("new.lua", "return 2\n")],
+        "{ same = { type = 'boolean', required = false } }, \
+         { ttl = { type = 'number', default = 0.5, required = true } },
+         { hosts = { type = 'array', elements = { type = 'record', \
+         fields = { { port = { type = 'integer' } } } } } }",
+        &[
+            ("data/words.txt", "a\n"),
+            ("logo.bin", "\0b"),
+            ("new.lua", "return 2\n"),
+        ],
     );
     run("plugin keygen").ok();
     run("plugin sign x-1.0.0 --key kctl.key").ok();
@@ -266,24 +288,27 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     let summarize_changes = |key: &str| -> String {
         let changes = diff[key].as_array().unwrap().iter();
         changes
-            .map(|c| {
+            .map(|change| {
                 format!(
                     "{} {}; ",
-                    str_field(c, "change"),
-                    str_field(c, "path").replace("kong/plugins/x/", "")
+                    str_field(change, "change"),
+                    str_field(change, "path").replace("kong/plugins/x/", "")
                 )
             })
             .collect()
     };
     assert_eq!(
         summarize_changes("files"),
-        "removed a.test.lua; changed handler.lua; changed logo.bin; added new.lua; changed schema.lua; "
+        "removed a.test.lua; changed handler.lua; changed logo.bin; added new.lua; \
+         changed schema.lua; "
     );
     assert_eq!(
         summarize_changes("fields"),
-        "removed config.gone; changed config.hosts[]; added config.hosts[].port; changed config.ttl; "
+        "removed config.gone; changed config.hosts[]; added config.hosts[].port; \
+         changed config.ttl; "
     );
 
+    // A schema that does not load leaves only the files to compare. Another plugin is an error.
     write(
         cluster.temp(),
         "x-2.0.0/kong/plugins/x/schema.lua",

@@ -98,8 +98,8 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
 
     // One node joins without the plugin. The other lists it, with files that were installed by
     // hand.
-    let (bare_home, bare_agent) = new_node(&cluster, "kong-bare");
-    let (handmade_home, handmade_agent) = new_node(&cluster, "kong-handmade");
+    let (bare_home, bare_config) = new_node(&cluster, "kong-bare");
+    let (handmade_home, handmade_config) = new_node(&cluster, "kong-handmade");
     let conf = handmade_home.join("kong.conf");
     let text = fs::read_to_string(&conf)
         .unwrap()
@@ -118,7 +118,7 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
     });
     start_kong(&cluster, &bare_home.join("kong.conf"));
     start_kong(&cluster, &conf);
-    let _agents = [Daemon::agent(&bare_agent), Daemon::agent(&handmade_agent)];
+    let _agents = [Daemon::agent(&bare_config), Daemon::agent(&handmade_config)];
     until("both to be part of the deletion", || {
         let operation = cluster.operation(&id);
         assert!(operation["finished_at"].is_null(), "{operation:#}");
@@ -129,11 +129,12 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
         let is_in_purge = |node: &str| nodes.iter().any(|n| n["node"] == node);
         (is_in_purge("kong-bare") && is_in_purge("kong-handmade")).then_some(())
     });
+
     signal(&frozen_node["agent_pid"], "CONT");
     let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
 
-    // The first node got no files, and the second kept its files and reports them.
+    // `kong-bare` did not get the plugin. `kong-handmade` kept its own files, and reports them.
     let bare_conf = fs::read_to_string(bare_home.join("kong.conf")).unwrap();
     assert!(!bare_conf.contains("golden"), "{bare_conf}");
     assert_contains(&fs::read_to_string(&conf).unwrap(), "golden");

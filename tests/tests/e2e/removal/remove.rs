@@ -18,6 +18,7 @@ fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
     let post = |path: &str, body| {
         request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap()
     };
+    // The service and the route may exist from an earlier call, so any status will do.
     let _exists = post(
         "/services",
         json!({"name": "s", "url": "http://127.0.0.1:9"}),
@@ -31,9 +32,12 @@ fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
 fn count_entities(cluster: &Cluster, plugin: &str) -> usize {
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
     let (_, list) = get(&format!("{admin}/plugins")).unwrap();
-    list["data"]
-        .as_array()
-        .map_or(0, |d| d.iter().filter(|p| p["name"] == plugin).count())
+    list["data"].as_array().map_or(0, |entities| {
+        entities
+            .iter()
+            .filter(|entity| entity["name"] == plugin)
+            .count()
+    })
 }
 
 fn start_removal(cluster: &Cluster, plugin: &str) -> String {
@@ -128,6 +132,8 @@ fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     // A dry run starts and deletes nothing.
     assert_eq!(count_entities(&cluster, "golden"), 1);
     assert_eq!(cluster.newest_operation()["kind"], "install");
+
+    // With Kong down, the preview says why it knows no entities.
     let node = cluster.nodes()[0].clone();
     stop_kong(&node);
     assert_eq!(preview()["references"], 0);
@@ -253,6 +259,7 @@ fn an_entity_created_during_a_removal_is_deleted_too() {
         request(reqwest::Method::POST, &url, Some(json!({"name": "golden"}))).unwrap();
     assert_eq!(code, 201, "{answer}");
 
+    // The removal notices the new entity, and repeats its first step.
     signal(&frozen_node["agent_pid"], "CONT");
     let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
@@ -372,6 +379,7 @@ fn a_disabled_plugin_can_be_enabled_again() {
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stdout.contains("nothing to do"), "{output:?}");
 
+    // Disabling deletes the entity and unlists the plugin, but keeps its files.
     let output = cluster.kctl(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stdout.contains("disable is done"), "{output:?}");
@@ -391,6 +399,7 @@ fn a_disabled_plugin_can_be_enabled_again() {
         .ok();
     assert_eq!(count_entities(&cluster, "golden"), 0);
 
+    // Enabling restores the entity under its former id.
     let output = cluster.kctl(&["plugin", "enable", "golden"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(

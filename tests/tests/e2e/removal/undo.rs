@@ -130,6 +130,7 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     );
     assert_entities_are_saved_encrypted(&cluster, "x-everywhere");
 
+    // A dry run changes nothing. The real abort restores everything, and cannot be repeated.
     let plan = cluster.json(&["operation", "abort", &id, "--dry-run"]);
     assert_eq!(plan["phase"], "RollingBack");
     assert_eq!(cluster.operation(&id)["phase"], "Paused");
@@ -151,20 +152,25 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(output.stderr.contains("OPERATION_ENDED"), "{output:?}");
 
-    // An entity whose route was deleted cannot be restored. kctl reports Kong's reason and restores
-    // the others.
-    let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
+    assert_abort_skips_entity_of_deleted_route(&cluster, &before);
+    assert_purge_cannot_be_aborted(&cluster);
+}
+
+/// An entity whose route was deleted cannot be restored. kctl reports Kong's reason and restores
+/// the others. `before` has the entities from before the removal.
+fn assert_abort_skips_entity_of_deleted_route(cluster: &Cluster, before: &[Value]) {
+    let id = start_removal(cluster, "golden", &["--pause-after", "canary"]);
     cluster.wait_for_reason(&id, "CANARY_PAUSED");
     let route_entity = before.iter().find(|e| !e["route"].is_null()).unwrap();
     let (code, _) = request(
         Method::DELETE,
-        &format!("{}/routes/r", admin_url(&cluster)),
+        &format!("{}/routes/r", admin_url(cluster)),
         None,
     )
     .unwrap();
     assert_eq!(code, 204);
 
-    let output = abort(&cluster, &id);
+    let output = abort(cluster, &id);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
         output
@@ -183,10 +189,12 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
         .filter(|e| e["route"].is_null())
         .cloned()
         .collect();
-    assert_eq!(entities(&cluster, "golden"), other_entities);
+    assert_eq!(entities(cluster, "golden"), other_entities);
+}
 
-    // Once files are being deleted, the removal cannot be aborted.
-    let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
+/// Once files are being deleted, the removal cannot be aborted.
+fn assert_purge_cannot_be_aborted(cluster: &Cluster) {
+    let id = start_removal(cluster, "golden", &["--pause-after", "canary"]);
     cluster.wait_for_reason(&id, "CANARY_PAUSED");
 
     // Without its trash directory, one node cannot finish the purge.
@@ -203,7 +211,7 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
             .any(|s| s["name"] == "purge" && s["phase"] == "Running")
             .then_some(())
     });
-    let output = abort(&cluster, &id);
+    let output = abort(cluster, &id);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(
         output.stderr.contains("PAST_POINT_OF_NO_RETURN"),
@@ -212,7 +220,7 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
 
     std::fs::rename(&moved_trash, &trash).unwrap();
     assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
-    assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
+    assert_eq!(entities(cluster, "golden"), Vec::<Value>::new());
 }
 
 #[test]
@@ -231,6 +239,7 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     );
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
 
+    // The history shows that the removal saved three entities.
     let history = cluster.json(&["plugin", "history", "golden"]);
     let revisions: Vec<_> = history
         .as_array()
@@ -295,6 +304,7 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
         3
     );
 
+    // The REST API has the same history.
     let http = cluster.leader()["http"].as_str().unwrap().to_owned();
     let (code, history) = cluster
         .page(&format!("{http}/api/v1/plugins/golden/history"))

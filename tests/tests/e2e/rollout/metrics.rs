@@ -155,6 +155,7 @@ fn errors_and_rollbacks_are_counted() {
         .ok();
     wait_for_metrics(&cluster, &member, &[(errors, 0)]);
 
+    // A failed upgrade counts as one rollback.
     assert_eq!(
         cluster
             .install(&plugins::broken_init_worker(
@@ -202,6 +203,8 @@ fn errors_and_rollbacks_are_counted() {
     );
 }
 
+/// Checks that the manual lists every exported metric, and that the manual, the alerts and the
+/// dashboard name no other.
 fn assert_metrics_match_docs_and_rules(page: &str) {
     let metric_names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -113,6 +113,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
         cluster.leader_id();
         log
     };
+    // Wait for the first election.
     cluster.leader_id();
 
     // The earlier install is replayed from the log, but not reported. A 503 is retried.
@@ -128,10 +129,11 @@ fn each_event_arrives_once_although_the_leader_changes() {
         message.contains("GROUP_HELD: group default is held"),
         "{message}"
     );
+    // The hold's reason is escaped, so that a chat does not take it for a mention.
     assert!(message.contains("&lt;!channel&gt;"), "{message}");
     assert_eq!(hook.next_event(|_| true), stall_event);
 
-    // A 404 is final.
+    // A 404 is not retried: the leader drops the event, and logs that without the secret.
     let second = start_install(&cluster, &plugins::working(root, "second", "1.0.0"), &[]);
     assert_event(&hook.next_event(|_| true), "operation.stalled", &second);
     let dropped = [(r#"kctl_webhook_events_total{outcome="dropped"}"#, 1)];

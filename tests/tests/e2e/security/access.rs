@@ -30,7 +30,7 @@ use kctl_shared::fault::Fault;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node;
-use kctl_tests::network_cluster::{MEMBERS, NODES, NetworkCluster};
+use kctl_tests::network_cluster::{Encryption, MEMBERS, NODES, NetworkCluster};
 use kctl_tests::process::kill;
 use kctl_tests::wait::{deadline, within};
 use kctl_tests::web::{block_on, follow_lines, status};
@@ -95,6 +95,17 @@ fn make_dialer(
         material.key = key;
     }
     dialer(Arc::new(Tcp), false).with_keys(Keys::new(material).unwrap())
+}
+
+/// A dialer that trusts the cluster, and presents no certificate.
+fn anonymous_dialer(cluster: &Cluster) -> Dialer {
+    dialer_as(cluster, None)
+}
+
+/// A dialer with a valid certificate of the cluster for `subject`, such as `node/kong-1`, if given.
+fn dialer_as(cluster: &Cluster, subject: Option<&str>) -> Dialer {
+    let authority = cluster_authority(cluster);
+    make_dialer(cluster, &authority, subject, CERTIFICATE_LIFETIME)
 }
 
 fn create_token(cluster: &Cluster, args: &[&str]) -> String {
@@ -182,7 +193,6 @@ async fn gets_access(caller: &Caller, member: &serde_json::Value, rule: &AccessR
 #[test]
 fn every_method_and_route_follows_the_access_table() {
     let cluster = Cluster::start(3, 1);
-    let own_authority = cluster_authority(&cluster);
     let expired = create_token(&cluster, &["--role", "admin", "--ttl", "1s"]);
     let [viewer, operator, admin] =
         ["viewer", "operator", "admin"].map(|role| create_token(&cluster, &["--role", role]));
@@ -193,25 +203,20 @@ fn every_method_and_route_follows_the_access_table() {
     let person = |name, token: String, passes_rule| Caller {
         name,
         token: Some(token),
-        dialer: make_dialer(&cluster, &own_authority, None, CERTIFICATE_LIFETIME),
+        dialer: anonymous_dialer(&cluster),
         passes_rule,
     };
     let machine = |name, subject, passes_rule| Caller {
         name,
         token: None,
-        dialer: make_dialer(
-            &cluster,
-            &own_authority,
-            Some(subject),
-            CERTIFICATE_LIFETIME,
-        ),
+        dialer: dialer_as(&cluster, Some(subject)),
         passes_rule,
     };
     let callers = [
         Caller {
             name: "anonymous",
             token: None,
-            dialer: make_dialer(&cluster, &own_authority, None, CERTIFICATE_LIFETIME),
+            dialer: anonymous_dialer(&cluster),
             passes_rule: |_| false,
         },
         person("expired", expired, |_| false),
@@ -225,7 +230,7 @@ fn every_method_and_route_follows_the_access_table() {
         person("admin", admin, |rule| rule.role.is_some()),
     ];
 
-    // A follower decides first, and then the leader about the same caller.
+    // Call a follower: it checks the caller first, and the leader checks forwarded requests again.
     let member = cluster.follower();
     let mut mismatches = Vec::new();
 
@@ -250,19 +255,14 @@ fn every_method_and_route_follows_the_access_table() {
 fn an_agent_reads_only_its_own_node() {
     let cluster = Cluster::start(1, 1);
     let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
-    // A `GetNodeRequest` for kong-1.
+    // A gRPC frame of 8 bytes, with a `GetNodeRequest` for kong-1.
     let request = "\0\0\0\0\x08\x0a\x06kong-1";
 
     for (subject, code) in [
         ("node/kong-1", None),
         ("node/kong-2", Some("NODE_MISMATCH")),
     ] {
-        let dialer = make_dialer(
-            &cluster,
-            &cluster_authority(&cluster),
-            Some(subject),
-            CERTIFICATE_LIFETIME,
-        );
+        let dialer = dialer_as(&cluster, Some(subject));
         let caller = Caller::without_token(dialer);
         let answer = block_on(send(&caller, &url, "kctl.v1.NodeService/Get", request))
             .unwrap()
@@ -284,6 +284,8 @@ fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
     let foreign_authority = Authority::new(None).unwrap();
     let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
     let session = "kctl.agent.v1.AgentService/Session";
+
+    // Open an agent's session with each certificate. Only the last one is accepted.
     for (issuer, subject, lifetime, code) in [
         (
             &foreign_authority,
@@ -328,6 +330,7 @@ fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
         Err(Code::CERTIFICATE_FOREIGN)
     );
 
+    // A token may be truncated, unknown, meant for joining, or revoked.
     let assert_token_is_denied = |token: &str, code: &str| {
         let output = cluster
             .command(&["status"])
@@ -358,6 +361,8 @@ fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
 #[test]
 fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
     let cluster = Cluster::start(1, 1);
+
+    // Follow the event stream with a viewer's token, and revoke that after the first event.
     let new_token = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
     let events = format!("{}/events", cluster.members()[0]["http"].as_str().unwrap());
     let dir = cluster.dir.clone();
@@ -423,6 +428,7 @@ fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
         Some(0)
     );
 
+    // An operator of this group can install.
     let group_token = create_token(&cluster, &["--role", "operator", "--group", "default"]);
     let output = cluster
         .command(&install)
@@ -510,6 +516,8 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
         "all machines to have a certificate of the new authority",
         || (cluster.kctl(&["cluster", "ca", "rotate", "--retire"]).code == 0).then_some(()),
     );
+
+    // With the old authority retired, the nodes can connect to another leader.
     cluster.settle();
     kill(&cluster.leader()["pid"]);
     until("all nodes to be back", || {
@@ -522,7 +530,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
 
 #[test]
 fn a_cluster_grows_from_one_member_with_tokens_only() {
-    let Some(net) = NetworkCluster::start(true) else {
+    let Some(net) = NetworkCluster::start(Encryption::On) else {
         return;
     };
     let voters = || {
@@ -543,7 +551,7 @@ fn a_cluster_grows_from_one_member_with_tokens_only() {
 
 #[test]
 fn a_running_cluster_turns_on_encryption_without_losing_an_operation() {
-    let Some(net) = NetworkCluster::start(false) else {
+    let Some(net) = NetworkCluster::start(Encryption::Off) else {
         return;
     };
     let source = plugins::working(net.dir.path(), "remote", "1.0.0");

@@ -153,6 +153,8 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
         .ok()
     };
     let path = |name: &str| cluster.temp().join(name).display().to_string();
+
+    // minisign generates one key pair, without a password, and kctl the other.
     minisign("-G -W -p theirs.pub -s theirs.key");
     generate_keys(&cluster, "ours");
     cluster

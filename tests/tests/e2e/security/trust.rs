@@ -21,7 +21,7 @@ use kctl_tests::packaged::{
 use kctl_tests::plugins;
 
 const PLUGIN: &str = "probe";
-/// Stands for a password.
+/// Stands for a password that only root may read.
 const ROOT_SECRET: &str = "only-for-root";
 
 /// A cluster with one packaged node.
@@ -40,6 +40,7 @@ impl Site {
         })
     }
 
+    /// Like [`Self::without_agent`], with a running agent. `master` says who runs Kong's master.
     fn start(master: Master) -> Option<Self> {
         let mut site = Self::without_agent(master)?;
         site.kong.start_agent();
@@ -55,26 +56,18 @@ impl Site {
         self.kong.home.join(path)
     }
 
+    /// Installs a working release of [`PLUGIN`].
     fn install(&self, version: &str) -> KctlOutput {
         self.install_with(version, &[])
     }
 
     fn install_with(&self, version: &str, flags: &[&str]) -> KctlOutput {
         let source = plugins::working(self.cluster.temp(), PLUGIN, version);
-        self.cluster.kctl(
-            &[
-                &[
-                    "plugin",
-                    "install",
-                    source.to_str().unwrap(),
-                    "--all-nodes",
-                    "--timeout",
-                    "90s",
-                ],
-                flags,
-            ]
-            .concat(),
-        )
+        let source = source.to_str().unwrap();
+        let mut args = vec!["plugin", "install", source, "--all-nodes"];
+        args.extend(["--timeout", "90s"]);
+        args.extend(flags);
+        self.cluster.kctl(&args)
     }
 
     #[track_caller]
@@ -87,25 +80,23 @@ impl Site {
         );
     }
 
+    /// Builds the command `kctl doctor --local` for this node.
     fn doctor(&self, flags: &[&str]) -> Command {
         let node = &self.kong.node;
-        self.cluster.command(
-            &[
-                &[
-                    "doctor",
-                    "--local",
-                    "--conf",
-                    str_field(node, "conf"),
-                    "--kong",
-                    str_field(node, "kong"),
-                ],
-                flags,
-            ]
-            .concat(),
-        )
+        let mut command = self.cluster.command(&["doctor", "--local"]);
+        command
+            .args(["--conf", str_field(node, "conf")])
+            .args(["--kong", str_field(node, "kong")])
+            .args(flags);
+        command
     }
 
-    /// Makes Kong's executable run a line of shell first.
+    /// Whether Kong's executable ran as root since its log of calls was last cleared.
+    fn has_run_kong_as_root(&self) -> bool {
+        self.kong.calls().contains("call by 0")
+    }
+
+    /// Makes Kong's executable, which is a wrapper script here, run a line of shell first.
     fn before_each_command(&self, line: &str) {
         let script = std::fs::read_to_string(self.kong.path("kong")).unwrap();
         let edited = self.path("bin/edited");

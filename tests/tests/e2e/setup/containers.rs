@@ -221,6 +221,7 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
         "the proof needs no reload"
     );
 
+    // The agent sees Lua errors although the log is only a link to standard error.
     let _clients = Clients::start(std::slice::from_ref(&pod.node));
     let output = cluster.install(&plugins::with_code(
         cluster.temp(),
@@ -230,6 +231,7 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     ));
     output.fails_with("PLUGIN_THROWS");
 
+    // `kong quit` ends the container cleanly.
     let quit = pod.command(&[kong, "quit", "--wait=1"]).spawn();
     assert_eq!(container.wait_for_exit(), Some(0));
     quit.unwrap().wait().unwrap();
@@ -289,6 +291,7 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
     until_repaired(&pod, 3);
 
+    // Another command under `run` gets kctl's additions, and upgrades still work.
     let output = pod
         .supervised_command(&["sh", "-c", "echo $KONG_PLUGINS"])
         .output()

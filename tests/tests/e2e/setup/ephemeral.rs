@@ -147,7 +147,7 @@ fn a_machine_deregisters_and_returns_with_the_current_plugins() {
     let agent = Daemon::agent(&machine.config);
     agent.wait_for_log("connected");
 
-    // An agent that stops after its Kong does. Neither joining nor leaving adds an audit record.
+    // An agent that stops after its Kong leaves. Neither joining nor leaving adds an audit record.
     machine.stop_kong();
     agent.stop();
     assert_eq!(find_node(&cluster, "auto-1"), None);
@@ -202,6 +202,8 @@ fn a_new_machine_needs_no_approval_under_a_used_name_or_with_the_state_of_anothe
     assert_eq!(plugins, "bundled,new");
 
     wait_for_plugins(&cluster, "auto-2", &["new"]);
+
+    // Each of the two names has used the token once.
     let tokens = cluster.json(&["auth", "token", "list"]);
     assert_eq!(
         tokens
@@ -264,6 +266,8 @@ fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
 fn a_token_from_a_file_serves_its_own_group_until_it_is_revoked() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     install(&cluster, "probe").ok();
+
+    // Make up a token, as a deployment tool would, and configure the member with its file.
     let member = &cluster.members()[0];
     let pin = fingerprint(&fs::read_to_string(cluster.dir.join("ca.pem")).unwrap()).unwrap();
     let token = Token::new(

@@ -138,7 +138,7 @@ impl Home {
             .collect()
     }
 
-    /// Runs a script until its first failing command. Standard error is part of `out`, as in a
+    /// Runs a script until its first failing command. Standard error is part of stdout, as in a
     /// terminal.
     fn bash(&self, script: &str) -> KctlOutput {
         let mut command = Command::new("timeout");
@@ -211,6 +211,7 @@ fn assert_page_works(setup: &str, markdown: &str) {
 
     let outputs: Vec<_> = out.split(END_OF_STEP).collect();
     for (index, (Step { commands, expected }, actual)) in steps.iter().zip(&outputs).enumerate() {
+        // The last part of the output has no marker after it, so its step did not finish.
         let has_finished = index + 1 < outputs.len();
         assert!(
             has_finished,

@@ -84,14 +84,15 @@ fn remove_from_first(cluster: &Cluster) -> (String, Value) {
         &["--waves", "1,100%", "--pause-after", "canary"],
     );
     wait_for_reason(cluster, &id, "CANARY_PAUSED", "");
-    (
-        id,
-        cluster
-            .nodes()
-            .into_iter()
-            .find(|pod| cluster.plugins_directive(pod).contains("golden"))
-            .unwrap(),
-    )
+    (id, pod_with_plugin(cluster))
+}
+
+fn pod_with_plugin(cluster: &Cluster) -> Value {
+    cluster
+        .nodes()
+        .into_iter()
+        .find(|pod| cluster.plugins_directive(pod).contains("golden"))
+        .unwrap()
 }
 
 fn in_prefix(pod: &Value, name: &str) -> PathBuf {
@@ -183,6 +184,7 @@ fn a_removal_names_the_objects_of_every_pod() {
     cluster.nodes().iter().for_each(until_ready);
 }
 
+/// The barrier is the removal's check that no pod's configuration uses the plugin any more.
 #[test]
 fn a_pod_waits_if_the_plugin_comes_back_after_the_barrier() {
     let cluster = start_pods(2, &[]);
@@ -309,11 +311,7 @@ fn an_aborted_install_waits_for_the_objects() {
         &["--waves", "1,100%", "--pause-after", "canary"],
     );
     wait_for_reason(&cluster, &id, "CANARY_PAUSED", "");
-    let pod = cluster
-        .nodes()
-        .into_iter()
-        .find(|pod| cluster.plugins_directive(pod).contains("golden"))
-        .unwrap();
+    let pod = pod_with_plugin(&cluster);
     post_plugins(&pod, &[limits_object()]);
     let reloads = cluster.sighup_count(&pod);
 
@@ -331,6 +329,7 @@ fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
     let cluster = start_pods(1, &[]);
     let pod = cluster.node("kong-1");
     stall_next_reload(&cluster, &pod);
+    // This file makes the release below fail on the pod.
     fs::write(in_prefix(&pod, "poison"), "").unwrap();
 
     // The controller's retry succeeds before the agent sees that the reload failed.
@@ -357,11 +356,11 @@ fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
 #[test]
 fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
     let cluster = start_pods(2, &[]);
-    let good = |version| plugins::working(cluster.temp(), "golden", version);
+    let write_release = |version| plugins::working(cluster.temp(), "golden", version);
     // The bake outlasts the 10 seconds for which a node may be unready.
     let id = start_install(
         &cluster,
-        &good("1.0.0"),
+        &write_release("1.0.0"),
         &["--waves", "1,100%", "--bake", "12s", "--probe", "GET /r"],
     );
     assert_ends_as(&cluster, &id, "Succeeded");
@@ -389,7 +388,7 @@ fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
 
     let id = start_install(
         &cluster,
-        &good("2.0.0"),
+        &write_release("2.0.0"),
         &["--waves", "1,100%", "--bake", "1h"],
     );
     let operation = cluster.wait_until_ended(&id);

@@ -1,11 +1,16 @@
 //! `kctl cluster init` and `kctl node init`, on empty machines without systemd.
 //!
-//! Each machine is a set of namespaces with its own `/etc` and `/var/lib`. Machine N has the host
-//! name `mN` and the address 10.99.0.N, and `machines.sh(N, …)` runs a shell command on it as root.
+//! `cluster init` makes a machine a member of the control plane, and `node init` starts an agent
+//! beside its Kong. The first `cluster init` prints the commands with which other machines join.
+//!
+//! Each machine is a set of namespaces with its own `/etc` and `/var/lib`. Machine `mN` has that
+//! host name and the address 10.99.0.N. Its kctl comes from a release archive or `cargo install`.
+//! A test returns early, as skipped, where namespaces are not allowed.
 
 use std::collections::BTreeSet;
 
 use kctl_net::tls::Token;
+use kctl_tests::cluster::KctlOutput;
 use kctl_tests::machines::Machines;
 use kctl_tests::machines::Source::{Archive, CargoInstall};
 use kctl_tests::until;
@@ -18,8 +23,64 @@ const MEMBER: &str = "kctl-control-plane";
 const AGENT: &str = "kctl-node-agent";
 const CONF: &str = "/etc/kong/kong.conf";
 
-fn sh_json(machines: &Machines, machine: u8, command: &str) -> Value {
-    serde_json::from_str(&machines.sh(machine, &format!("{command} -o json")).ok()).unwrap()
+/// One of the [`Machines`].
+#[derive(Clone, Copy)]
+struct Machine<'a> {
+    machines: &'a Machines,
+    number: u8,
+}
+
+impl<'a> Machine<'a> {
+    /// The machines `m1` to `mN`.
+    fn list<const N: usize>(machines: &'a Machines) -> [Self; N] {
+        std::array::from_fn(|index| Self {
+            machines,
+            number: u8::try_from(index + 1).unwrap(),
+        })
+    }
+
+    /// Runs a shell command as root. `.ok()` on the result asserts success and returns stdout.
+    fn sh(self, command: &str) -> KctlOutput {
+        self.machines.sh(self.number, command)
+    }
+
+    fn sh_json(self, command: &str) -> Value {
+        serde_json::from_str(&self.sh(&format!("{command} -o json")).ok()).unwrap()
+    }
+
+    fn install_kong(self, conf: &str) {
+        self.machines.install_kong(self.number, conf);
+    }
+
+    fn start_kong(self, conf: &str) {
+        self.machines.start_kong(self.number, conf);
+    }
+
+    /// A listing of all files and users that an `init` could create or change.
+    fn footprint(self) -> String {
+        self.machines.footprint(self.number)
+    }
+
+    /// The ids of the processes that run `program`.
+    fn processes(self, program: &str) -> Vec<String> {
+        self.machines.processes(self.number, program)
+    }
+
+    fn stop_daemon(self, program: &str) {
+        let pid = self.processes(program).remove(0);
+        self.sh(&format!("kill {pid}")).ok();
+        until("the daemon to end", || {
+            (self.sh(&format!("test -e /proc/{pid}")).code != 0).then_some(())
+        });
+    }
+
+    /// Checks that the command fails with `error_text`, and leaves the machine as it was.
+    #[track_caller]
+    fn assert_rejected(self, command: &str, error_text: &str) {
+        let before = self.footprint();
+        self.sh(command).fails_with(error_text);
+        assert_eq!(self.footprint(), before, "{command}");
+    }
 }
 
 /// The printed line that starts with `start`.
@@ -47,54 +108,36 @@ fn actions(report: &Value) -> Vec<&str> {
         .collect()
 }
 
-/// Checks that the command fails with `code`, and leaves the machine as it was.
-#[track_caller]
-fn assert_rejected(machines: &Machines, machine: u8, command: &str, code: &str) {
-    let before = machines.footprint(machine);
-    machines.sh(machine, command).fails_with(code);
-    assert_eq!(machines.footprint(machine), before, "{command}");
-}
-
-fn stop_daemon(machines: &Machines, machine: u8, program: &str) {
-    let pid = machines.processes(machine, program).remove(0);
-    machines.sh(machine, &format!("kill {pid}")).ok();
-    until("the daemon to end", || {
-        (machines.sh(machine, &format!("test -e /proc/{pid}")).code != 0).then_some(())
-    });
-}
-
 #[test]
 fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
     let Some(machines) = Machines::boot(&[CargoInstall, Archive, Archive, Archive, Archive]) else {
         return;
     };
-    let machines = &machines;
-    machines.start_kong(3, CONF);
-    machines.start_kong(4, CONF);
-    machines.start_kong(5, CONF);
+    let [m1, m2, m3, m4, m5] = Machine::list(&machines);
+    for machine in [m3, m4, m5] {
+        machine.start_kong(CONF);
+    }
 
-    // Two members join at the same time. Machine 3 is a member and a node.
-    let stdout = machines.sh(1, INIT_FIRST_MEMBER).ok();
+    // The first member prints the join commands, and warns that it has no supervisor.
+    let stdout = m1.sh(INIT_FIRST_MEMBER).ok();
     let join_member = find_line(&stdout, "kctl cluster init");
     let join_node = find_line(&stdout, "kctl node init");
-    assert!(
-        stdout.contains("nothing restarts kctl-control-plane"),
-        "{stdout}"
-    );
+    assert_contains(&stdout, "nothing restarts kctl-control-plane");
 
+    // Two members and three nodes join at the same time. m3 is both.
     std::thread::scope(|threads| {
         for (machine, command) in [
-            (2, &join_member),
-            (3, &join_member),
-            (3, &join_node),
-            (4, &join_node),
-            (5, &join_node),
+            (m2, &join_member),
+            (m3, &join_member),
+            (m3, &join_node),
+            (m4, &join_node),
+            (m5, &join_node),
         ] {
-            threads.spawn(move || machines.sh(machine, command).ok());
+            threads.spawn(move || machine.sh(command).ok());
         }
     });
 
-    let members = sh_json(machines, 1, "kctl cluster members");
+    let members = m1.sh_json("kctl cluster members");
     let voters = members
         .as_array()
         .unwrap()
@@ -110,34 +153,26 @@ fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
             .into()
     );
 
-    let output = machines.sh(
-        1,
-        "cd; kctl plugin new stamp; kctl plugin install ./stamp --all-nodes",
-    );
+    // A new plugin reaches all nodes.
+    let output = m1.sh("cd; kctl plugin new stamp; kctl plugin install ./stamp --all-nodes");
     assert!(
         format!("{}{}", output.stdout, output.stderr).contains("is loaded on 3/3 nodes"),
         "{output:?}"
     );
 
-    for machine in 3..=5 {
-        assert_eq!(
-            sh_json(machines, 1, &format!("kctl node get m{machine}"))["state"],
-            "Live"
-        );
-        assert_contains(
-            &machines.sh(machine, &format!("grep ^plugins {CONF}")).ok(),
-            "stamp",
-        );
+    for machine in [m3, m4, m5] {
+        let node = m1.sh_json(&format!("kctl node get m{}", machine.number));
+        assert_eq!(node["state"], "Live");
+        assert_contains(&machine.sh(&format!("grep ^plugins {CONF}")).ok(), "stamp");
     }
 
     // Members run as their own user. No token stays in a file, and no file is readable by all.
-    for machine in 1..=3 {
-        let pid = machines.processes(machine, MEMBER).remove(0);
-        let owners = machines
-            .sh(
-                machine,
-                &format!("stat -c %U /proc/{pid} /var/lib/kctl-control-plane"),
-            )
+    for machine in [m1, m2, m3] {
+        let pid = machine.processes(MEMBER).remove(0);
+        let owners = machine
+            .sh(&format!(
+                "stat -c %U /proc/{pid} /var/lib/kctl-control-plane"
+            ))
             .ok();
         assert_eq!(owners, "kctl\nkctl\n");
     }
@@ -147,55 +182,44 @@ fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
         token_of(&join_member),
         token_of(&join_node)
     );
-    for machine in 1..=5 {
-        assert_eq!(machines.sh(machine, &grep_for_tokens).ok(), "");
+    for machine in [m1, m2, m3, m4, m5] {
+        assert_eq!(machine.sh(&grep_for_tokens).ok(), "");
     }
     let find_readable_files = "find ~/.config /var/log/kctl* /etc/kctl -type f -perm /o=r";
-    assert_eq!(machines.sh(1, find_readable_files).ok(), "");
+    assert_eq!(m1.sh(find_readable_files).ok(), "");
 
     // A Kong that starts right after the command has its group's plugins.
-    machines.install_kong(2, CONF);
-    assert!(actions(&sh_json(machines, 2, &join_node)).contains(&"prepare"));
-    machines
-        .sh(
-            2,
-            &format!("{AGENT} sync --once --config /etc/kctl/agent.toml; grep stamp {CONF}"),
-        )
-        .ok();
+    m2.install_kong(CONF);
+    assert!(actions(&m2.sh_json(&join_node)).contains(&"prepare"));
+    m2.sh(&format!(
+        "{AGENT} sync --once --config /etc/kctl/agent.toml; grep stamp {CONF}"
+    ))
+    .ok();
 
-    // A repeat keeps edits, files and processes.
-    for (machine, command, program) in [
-        (1, INIT_FIRST_MEMBER, MEMBER),
-        (2, &join_member, MEMBER),
-        (4, &join_node, AGENT),
-    ] {
-        machines
-            .sh(
-                machine,
-                "for file in /etc/kctl/*.toml; do echo '# mine' >>$file; done",
-            )
-            .ok();
-        let before = (
-            machines.footprint(machine),
-            machines.processes(machine, program),
-        );
-        assert_eq!(actions(&sh_json(machines, machine, command))[0], "wait");
-        assert_eq!(
-            (
-                machines.footprint(machine),
-                machines.processes(machine, program)
-            ),
-            before
-        );
-    }
+    assert_repeat_changes_nothing(m1, INIT_FIRST_MEMBER, MEMBER);
+    assert_repeat_changes_nothing(m2, &join_member, MEMBER);
+    assert_repeat_changes_nothing(m4, &join_node, AGENT);
 
     // After a reboot the same commands start the daemons again, even with revoked tokens.
-    for (machine, command, program) in [(2, &join_member, MEMBER), (4, &join_node, AGENT)] {
+    for (machine, command, program) in [(m2, &join_member, MEMBER), (m4, &join_node, AGENT)] {
         let id = token_of(command).parse::<Token>().unwrap().id();
-        machines.sh(1, &format!("kctl auth token revoke {id}")).ok();
-        stop_daemon(machines, machine, program);
-        assert!(actions(&sh_json(machines, machine, command)).contains(&"start"));
+        m1.sh(&format!("kctl auth token revoke {id}")).ok();
+        machine.stop_daemon(program);
+        assert!(actions(&machine.sh_json(command)).contains(&"start"));
     }
+}
+
+/// Runs an `init` command again, and checks that it keeps edits, files and the daemon's process.
+fn assert_repeat_changes_nothing(machine: Machine<'_>, command: &str, daemon: &str) {
+    machine
+        .sh("for file in /etc/kctl/*.toml; do echo '# mine' >>$file; done")
+        .ok();
+    let footprint = machine.footprint();
+    let pids = machine.processes(daemon);
+
+    assert_eq!(actions(&machine.sh_json(command))[0], "wait");
+    assert_eq!(machine.footprint(), footprint);
+    assert_eq!(machine.processes(daemon), pids);
 }
 
 #[test]
@@ -203,84 +227,62 @@ fn a_member_that_cannot_be_set_up_leaves_the_machine_unchanged() {
     let Some(machines) = Machines::boot(&[Archive, Archive, Archive]) else {
         return;
     };
-    let machines = &machines;
+    let [m1, m2, m3] = Machine::list(&machines);
 
+    // The command needs root, and a plain address of this machine. An empty token is an error.
     let as_nobody =
         format!("setpriv --reuid 65534 --regid 65534 --clear-groups {INIT_FIRST_MEMBER}");
-    assert_rejected(machines, 1, &as_nobody, "ROOT_REQUIRED");
+    m1.assert_rejected(&as_nobody, "ROOT_REQUIRED");
     for host in ["10.99.0.2", "10.99.0.1:7101", "fd00::zz", "::"] {
-        assert_rejected(
-            machines,
-            1,
+        m1.assert_rejected(
             &format!("kctl cluster init --address {host}"),
             "ADDRESS_INVALID",
         );
     }
-    assert_rejected(
-        machines,
-        1,
+    m1.assert_rejected(
         &format!("{INIT_FIRST_MEMBER} --join-token ''"),
         "TOKEN_MISTYPED",
     );
 
     // A dry run shows the steps of the real run.
-    let footprint = machines.footprint(1);
-    let plan = sh_json(machines, 1, &format!("{INIT_FIRST_MEMBER} --dry-run"));
-    assert_eq!(machines.footprint(1), footprint);
-    let report = sh_json(machines, 1, INIT_FIRST_MEMBER);
+    let footprint = m1.footprint();
+    let plan = m1.sh_json(&format!("{INIT_FIRST_MEMBER} --dry-run"));
+    assert_eq!(m1.footprint(), footprint);
+    let report = m1.sh_json(INIT_FIRST_MEMBER);
     assert_eq!(plan["steps"], report["steps"]);
     let join_member = report["member_command"].as_str().unwrap();
     let join_node = report["node_command"].as_str().unwrap();
 
     // A second member needs a valid token for members, and a reachable cluster.
-    let expired_join = machines.sh(1, "kctl cluster token create --ttl 1ms").ok();
-    assert_rejected(machines, 2, &expired_join, "TOKEN_EXPIRED");
-    assert_rejected(
-        machines,
-        2,
+    let expired_join = m1.sh("kctl cluster token create --ttl 1ms").ok();
+    m2.assert_rejected(&expired_join, "TOKEN_EXPIRED");
+    m2.assert_rejected(
         &format!("{} --dry-run", expired_join.trim()),
         "TOKEN_EXPIRED",
     );
-    assert_rejected(
-        machines,
-        2,
+    m2.assert_rejected(
         &format!("kctl cluster init --join-token {}", token_of(join_node)),
         "TOKEN_WRONG_PURPOSE",
     );
 
-    machines.hosts.disconnect(1);
-    assert_rejected(machines, 2, join_member, "UNREACHABLE");
-    machines.hosts.reconnect(1);
+    machines.hosts.disconnect(m1.number);
+    m2.assert_rejected(join_member, "UNREACHABLE");
+    machines.hosts.reconnect(m1.number);
 
     // A member takes three consecutive ports, and Kong has port 8000.
-    machines.start_kong(3, CONF);
-    assert_rejected(
-        machines,
-        3,
+    m3.start_kong(CONF);
+    m3.assert_rejected(
         "kctl cluster init --address 127.0.0.1 --port 7998",
         "ADDRESS_IN_USE",
     );
 
     // A host name must resolve. Once it is set up, a member keeps its cluster and its address.
-    machines
-        .sh(
-            3,
-            "kctl cluster init --address m3.test --port 7201 --dry-run",
-        )
+    m3.sh("kctl cluster init --address m3.test --port 7201 --dry-run")
         .fails_with("ADDRESS_INVALID");
-    machines
-        .sh(
-            3,
-            "echo 10.99.0.3 m3.test >>/etc/hosts; kctl cluster init --address m3.test --port 7201",
-        )
+    m3.sh("echo 10.99.0.3 m3.test >>/etc/hosts; kctl cluster init --address m3.test --port 7201")
         .ok();
-    assert_rejected(machines, 3, join_member, "another cluster");
-    assert_rejected(
-        machines,
-        3,
-        "kctl cluster init --address 10.99.0.3",
-        "another address",
-    );
+    m3.assert_rejected(join_member, "another cluster");
+    m3.assert_rejected("kctl cluster init --address 10.99.0.3", "another address");
 }
 
 #[test]
@@ -288,46 +290,35 @@ fn a_repeat_continues_after_a_failure() {
     let Some(machines) = Machines::boot(&[Archive, Archive]) else {
         return;
     };
-    let machines = &machines;
-    for machine in [1, 2] {
-        machines
-            .sh(
-                machine,
-                &format!("ip address add fd00::{machine}/64 dev eth0 nodad"),
-            )
-            .ok();
-    }
-    let first = "kctl cluster init --address fd00::1";
-    machines.sh(1, first).ok();
+    let [m1, m2] = Machine::list(&machines);
 
-    // The first attempt uses up the token.
-    let join_member = machines.sh(1, "kctl cluster token create").ok();
-    machines
-        .sh(2, &format!("touch /etc/kctl; {join_member}"))
+    // This cluster also covers IPv6.
+    m1.sh("ip address add fd00::1/64 dev eth0 nodad").ok();
+    m2.sh("ip address add fd00::2/64 dev eth0 nodad").ok();
+    let init_first_member = "kctl cluster init --address fd00::1";
+    m1.sh(init_first_member).ok();
+
+    // A file in place of kctl's directory fails the first attempt, which uses up the token. The
+    // same command must still work afterwards.
+    let join_member = m1.sh("kctl cluster token create").ok();
+    m2.sh(&format!("touch /etc/kctl; {join_member}"))
         .fails_with("SETUP_FAILED");
-    machines.sh(2, "rm /etc/kctl").ok();
+    m2.sh("rm /etc/kctl").ok();
     assert_eq!(
-        sh_json(machines, 2, join_member.trim())["address"],
+        m2.sh_json(join_member.trim())["address"],
         "https://[fd00::2]:7101"
     );
-    assert_rejected(
-        machines,
-        2,
-        "kctl cluster init --address fd00::2",
-        "ALREADY_SET_UP",
-    );
+    m2.assert_rejected("kctl cluster init --address fd00::2", "ALREADY_SET_UP");
 
     // A repeat also restores a lost login.
-    machines.sh(1, "rm ~/.config/kctl/config.toml").ok();
-    machines
-        .sh(1, &format!("{first}; kctl cluster members"))
+    m1.sh("rm ~/.config/kctl/config.toml").ok();
+    m1.sh(&format!("{init_first_member}; kctl cluster members"))
         .ok();
 
-    // The daemon's own error ends the wait.
-    stop_daemon(machines, 2, MEMBER);
+    // If the daemon exits, the command stops waiting for it and shows its error.
+    m2.stop_daemon(MEMBER);
     let break_config = "sed -i '1a sealing_key_file = \"/etc/kctl/missing\"' /etc/kctl/member.toml";
-    machines
-        .sh(2, &format!("{break_config}; {join_member}"))
+    m2.sh(&format!("{break_config}; {join_member}"))
         .fails_with("exited: sealing_key_file /etc/kctl/missing");
 }
 
@@ -336,61 +327,48 @@ fn a_node_that_the_cluster_rejects_can_join_once_that_is_corrected() {
     let Some(machines) = Machines::boot(&[Archive, Archive, Archive]) else {
         return;
     };
-    let machines = &machines;
-    let report = sh_json(machines, 1, INIT_FIRST_MEMBER);
-    let join_node = machines
-        .sh(1, "kctl node token create --group eu --uses 9")
-        .ok();
+    let [m1, m2, m3] = Machine::list(&machines);
+    let report = m1.sh_json(INIT_FIRST_MEMBER);
+    let join_node = m1.sh("kctl node token create --group eu --uses 9").ok();
     let join_node = join_node.trim();
 
     // Kong must be installed, and a kong.conf in an unusual place must be named.
-    assert_rejected(machines, 2, join_node, "KONG_NOT_FOUND");
-    machines.start_kong(2, "/opt/edge.conf");
-    assert_rejected(machines, 2, join_node, "KONG_NOT_LOCATED");
-    let member = token_of(report["member_command"].as_str().unwrap());
-    assert_rejected(
-        machines,
-        2,
-        &format!("kctl node init --conf /opt/edge.conf --join-token {member}"),
+    m2.assert_rejected(join_node, "KONG_NOT_FOUND");
+    m2.start_kong("/opt/edge.conf");
+    m2.assert_rejected(join_node, "KONG_NOT_LOCATED");
+
+    // A token for members admits no node.
+    let member_token = token_of(report["member_command"].as_str().unwrap());
+    m2.assert_rejected(
+        &format!("kctl node init --conf /opt/edge.conf --join-token {member_token}"),
         "TOKEN_WRONG_PURPOSE",
     );
 
-    let footprint = machines.footprint(2);
+    // A dry run finds Kong's prefix, and changes nothing.
+    let footprint = m2.footprint();
     let join_with_conf = format!("{join_node} --conf /opt/edge.conf");
     assert_eq!(
-        sh_json(machines, 2, &format!("{join_with_conf} --dry-run"))["kong"]["prefix"],
+        m2.sh_json(&format!("{join_with_conf} --dry-run"))["kong"]["prefix"],
         "/usr/local/kong"
     );
-    assert_eq!(machines.footprint(2), footprint);
+    assert_eq!(m2.footprint(), footprint);
 
     // The token is for the group eu.
-    machines
-        .sh(2, &join_with_conf.replace(" --group eu", ""))
+    m2.sh(&join_with_conf.replace(" --group eu", ""))
         .fails_with("WRONG_GROUPING");
-    machines.sh(2, &join_with_conf).ok();
-    assert_rejected(
-        machines,
-        2,
-        &format!("{join_with_conf} --name other"),
-        "ALREADY_SET_UP",
-    );
+    m2.sh(&join_with_conf).ok();
+    m2.assert_rejected(&format!("{join_with_conf} --name other"), "ALREADY_SET_UP");
 
     // The name of another node is rejected. The machine can then join under its own.
-    machines.start_kong(3, CONF);
-    machines
-        .sh(3, &format!("{join_node} --name m2"))
+    m3.start_kong(CONF);
+    m3.sh(&format!("{join_node} --name m2"))
         .fails_with("kctl node approve m2");
-    assert_eq!(sh_json(machines, 3, join_node)["node"], "m3");
+    assert_eq!(m3.sh_json(join_node)["node"], "m3");
 
-    let other = "kctl cluster init --address 10.99.0.3";
-    assert_rejected(
-        machines,
-        2,
-        sh_json(machines, 3, other)["node_command"]
-            .as_str()
-            .unwrap(),
-        "another cluster",
-    );
+    // A node cannot join a second cluster.
+    let other_cluster = m3.sh_json("kctl cluster init --address 10.99.0.3");
+    let join_other_cluster = other_cluster["node_command"].as_str().unwrap();
+    m2.assert_rejected(join_other_cluster, "another cluster");
 }
 
 #[test]
@@ -398,45 +376,33 @@ fn a_clone_of_an_ephemeral_machine_joins_under_its_own_host_name() {
     let Some(machines) = Machines::boot(&[Archive, Archive, Archive]) else {
         return;
     };
-    let machines = &machines;
-    machines.sh(1, INIT_FIRST_MEMBER).ok();
-    let join_node = machines
-        .sh(1, "kctl node token create --uses unlimited")
-        .ok();
-    machines.start_kong(2, CONF);
-    machines.start_kong(3, CONF);
+    let [m1, m2, m3] = Machine::list(&machines);
+    m1.sh(INIT_FIRST_MEMBER).ok();
+    let join_node = m1.sh("kctl node token create --uses unlimited").ok();
+    m2.start_kong(CONF);
+    m3.start_kong(CONF);
 
-    machines
-        .sh(2, &format!("{} --ephemeral", join_node.trim()))
-        .ok();
-    let config = machines
-        .sh(
-            2,
-            "cat /etc/kctl/agent.toml; stat -c 'mode %a' /etc/kctl/agent.toml",
-        )
+    // The configuration of an ephemeral node is private, and has no node name.
+    m2.sh(&format!("{} --ephemeral", join_node.trim())).ok();
+    let config = m2
+        .sh("cat /etc/kctl/agent.toml; stat -c 'mode %a' /etc/kctl/agent.toml")
         .ok();
     assert!(config.contains("ephemeral = true"), "{config}");
     assert!(!config.contains("node ="), "{config}");
     assert!(config.contains("mode 600"), "{config}");
 
     // Copy the agent's files to machine 3. tar exits with 1 if a file changed while it was read.
-    let image = "tar -C / -f $SHARED/image";
-    machines
-        .sh(
-            2,
-            &format!(
-                "{image} -c etc/kctl var/lib/kctl-node-agent usr/local/bin/{AGENT} || [ $? = 1 ]"
-            ),
-        )
-        .ok();
-    machines
-        .sh(
-            3,
-            &format!("{image} -x; {AGENT} --config /etc/kctl/agent.toml >/var/log/agent 2>&1 &"),
-        )
-        .ok();
+    let tar = "tar -C / -f $SHARED/image";
+    m2.sh(&format!(
+        "{tar} -c etc/kctl var/lib/kctl-node-agent usr/local/bin/{AGENT} || [ $? = 1 ]"
+    ))
+    .ok();
+    m3.sh(&format!(
+        "{tar} -x; {AGENT} --config /etc/kctl/agent.toml >/var/log/agent 2>&1 &"
+    ))
+    .ok();
     until("both nodes to be live", || {
-        let nodes = sh_json(machines, 1, "kctl node list");
+        let nodes = m1.sh_json("kctl node list");
         let live = nodes
             .as_array()?
             .iter()
@@ -445,82 +411,76 @@ fn a_clone_of_an_ephemeral_machine_joins_under_its_own_host_name() {
     });
 }
 
+/// The text of kong.conf, followed by the number of reloads that Kong has logged.
+fn conf_and_reload_count(machine: Machine<'_>) -> String {
+    machine
+        .sh(&format!(
+            "cat {CONF}; grep -c SIGHUP /usr/local/kong/logs/error.log"
+        ))
+        .ok()
+}
+
+/// Installs the plugin `stamp` without a cluster, with the library `acme` and an nginx directive.
+const INSTALL_STAMP_LOCALLY: &str = "cd; kctl plugin new stamp; \
+    mkdir lib; echo 'return 1' >lib/acme.lua; \
+    echo \"package = 'acme' version = '1.0-1' source = { url = 'file:///acme' } \
+    build = { type = 'builtin', modules = { acme = 'acme.lua' } }\" >lib/acme-1.0-1.rockspec; \
+    kctl plugin install ./stamp ./lib --nginx 'nginx_http_lua_shared_dict=stamp 1m' \
+    --set-nginx --local";
+
 #[test]
 fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
     let Some(machines) = Machines::boot(&[Archive, Archive]) else {
         return;
     };
-    let machines = &machines;
-    let conf_and_reload_count = |machine| {
-        machines
-            .sh(
-                machine,
-                &format!("cat {CONF}; grep -c SIGHUP /usr/local/kong/logs/error.log"),
-            )
-            .ok()
-    };
-    let install = "cd; kctl plugin new stamp; mkdir lib; echo 'return 1' >lib/acme.lua; \
-                   echo \"package = 'acme' version = '1.0-1' source = { url = 'file:///acme' } \
-                   build = { type = 'builtin', modules = { acme = 'acme.lua' } }\" >lib/acme-1.0-1.rockspec; \
-                   kctl plugin install ./stamp ./lib --nginx 'nginx_http_lua_shared_dict=stamp 1m' --set-nginx --local";
+    let [m1, m2] = Machine::list(&machines);
 
     // Both machines have a plugin from `--local`; the second one in a directory of its own.
-    machines.start_kong(1, CONF);
-    machines.start_kong(2, CONF);
-    machines.sh(1, install).ok();
-    machines
-        .sh(2, "cd; kctl plugin new other; KCTL_LOCAL_DIR=/opt/mine kctl plugin install ./other --local")
-        .ok();
-    assert_eq!(machines.processes(1, "kctl"), [""; 0]);
-    let before = [1, 2].map(conf_and_reload_count);
+    m1.start_kong(CONF);
+    m2.start_kong(CONF);
+    m1.sh(INSTALL_STAMP_LOCALLY).ok();
+    let install_other = "cd; kctl plugin new other; \
+        KCTL_LOCAL_DIR=/opt/mine kctl plugin install ./other --local";
+    m2.sh(install_other).ok();
+    assert_eq!(m1.processes("kctl"), Vec::<String>::new());
+    let m1_before = conf_and_reload_count(m1);
+    let m2_before = conf_and_reload_count(m2);
 
     // Root on the first machine is logged in, so `node init` adopts the plugin by itself.
-    let join = find_line(&machines.sh(1, INIT_FIRST_MEMBER).ok(), "kctl node init");
-    assert_rejected(
-        machines,
-        1,
+    let join = find_line(&m1.sh(INIT_FIRST_MEMBER).ok(), "kctl node init");
+    m1.assert_rejected(
         &join.replace(" init", " init --ephemeral"),
         "ALREADY_SET_UP",
     );
-    assert!(actions(&sh_json(machines, 1, &join)).contains(&"take-over"));
+    assert!(actions(&m1.sh_json(&join)).contains(&"take-over"));
 
-    let plugin = sh_json(machines, 1, "kctl plugin get stamp");
+    let plugin = m1.sh_json("kctl plugin get stamp");
     assert_eq!(plugin["stage"], "Enabled");
     assert_eq!(plugin["set_nginx"], true);
     assert_eq!(plugin["modules"][0]["path"], "acme.lua");
-    machines
-        .sh(1, "kctl plugin list --local")
+    m1.sh("kctl plugin list --local")
         .fails_with("AGENT_RUNNING");
-    assert_eq!(conf_and_reload_count(1), before[0]);
+    assert_eq!(conf_and_reload_count(m1), m1_before);
 
-    machines
-        .sh(
-            1,
-            "kctl plugin remove stamp --all-nodes --yes; ! grep -r stamp /etc/kong /var/lib/kctl-local/lua",
-        )
+    // The cluster can remove the adopted plugin without a trace.
+    m1.sh("kctl plugin remove stamp --all-nodes --yes").ok();
+    m1.sh("! grep -r stamp /etc/kong /var/lib/kctl-local/lua")
         .ok();
 
-    // On the second machine it only suggests the adoption.
-    assert_contains(&machines.sh(2, &join).ok(), "kctl node adopt m2");
-    machines
-        .sh(
-            1,
-            "cd; kctl plugin new other; echo >>other/kong/plugins/other/handler.lua",
-        )
+    // On m2, `node init` only suggests the adoption. Until then, the cluster cannot install other
+    // code under the same name.
+    assert_contains(&m2.sh(&join).ok(), "kctl node adopt m2");
+    m1.sh("cd; kctl plugin new other; echo >>other/kong/plugins/other/handler.lua")
         .ok();
-    machines
-        .sh(1, "cd; kctl plugin install ./other --all-nodes")
+    m1.sh("cd; kctl plugin install ./other --all-nodes")
         .fails_with("kctl node adopt m2 other");
-    machines.sh(1, "kctl node adopt m2").ok();
-    assert_eq!(
-        sh_json(machines, 1, "kctl plugin get other")["stage"],
-        "Enabled"
-    );
-    assert_eq!(conf_and_reload_count(2), before[1]);
+    m1.sh("kctl node adopt m2").ok();
+    assert_eq!(m1.sh_json("kctl plugin get other")["stage"], "Enabled");
+    assert_eq!(conf_and_reload_count(m2), m2_before);
 
-    stop_daemon(machines, 2, AGENT);
-    machines
-        .sh(2, "kctl plugin list --local")
+    // `--local` stays locked out while the agent is stopped.
+    m2.stop_daemon(AGENT);
+    m2.sh("kctl plugin list --local")
         .fails_with("AGENT_RUNNING");
 }
 
@@ -529,61 +489,38 @@ fn a_node_copies_the_local_plugins_of_kongs_user() {
     let Some(machines) = Machines::boot(&[Archive]) else {
         return;
     };
-    let machines = &machines;
-    machines.install_kong(1, CONF);
+    let [m1] = Machine::list(&machines);
+    m1.install_kong(CONF);
 
     // Kong's user, `daemon`, installs a plugin with `--local` into its home.
-    machines
-        .sh(1, "mkdir /opt/home; chown -R daemon: /opt/home /etc/kong /usr/local/kong \"$SHARED/datastore\"")
+    let give_files_to_kong = "mkdir /opt/home; \
+        chown -R daemon: /opt/home /etc/kong /usr/local/kong \"$SHARED/datastore\"";
+    m1.sh(give_files_to_kong).ok();
+    let as_kong = "cd /opt/home; umask 022; \
+        setpriv --reuid daemon --regid daemon --clear-groups env HOME=/opt/home";
+    m1.sh(&format!("{as_kong} kong start >/var/log/kong 2>&1"))
         .ok();
-    let as_kong = "cd /opt/home; umask 022; setpriv --reuid daemon --regid daemon --clear-groups env HOME=/opt/home";
-    machines
-        .sh(1, &format!("{as_kong} kong start >/var/log/kong 2>&1"))
-        .ok();
-    machines
-        .sh(
-            1,
-            &format!(
-                "{as_kong} sh -ec 'kctl plugin new stamp; kctl plugin install ./stamp --local'"
-            ),
-        )
-        .ok();
-    let conf = machines.sh(1, &format!("cat {CONF}")).ok();
+    m1.sh(&format!(
+        "{as_kong} sh -ec 'kctl plugin new stamp; kctl plugin install ./stamp --local'"
+    ))
+    .ok();
+    let conf = m1.sh(&format!("cat {CONF}")).ok();
 
     // The agent runs as root, so it works on a copy in a directory of its own.
-    machines
-        .sh(
-            1,
-            &find_line(&machines.sh(1, INIT_FIRST_MEMBER).ok(), "kctl node init"),
-        )
+    let join_node = find_line(&m1.sh(INIT_FIRST_MEMBER).ok(), "kctl node init");
+    m1.sh(&join_node).ok();
+    m1.sh("grep -x 'lua_dir = \"/opt/kctl\"' /etc/kctl/agent.toml")
         .ok();
-    machines
-        .sh(1, "grep -x 'lua_dir = \"/opt/kctl\"' /etc/kctl/agent.toml")
-        .ok();
-    assert_eq!(
-        sh_json(machines, 1, "kctl plugin get stamp")["stage"],
-        "Enabled"
-    );
-    assert_eq!(machines.sh(1, &format!("cat {CONF}")).ok(), conf);
+    assert_eq!(m1.sh_json("kctl plugin get stamp")["stage"], "Enabled");
+    assert_eq!(m1.sh(&format!("cat {CONF}")).ok(), conf);
 
     // After the next change, Kong no longer needs the user's directory.
-    machines
-        .sh(
-            1,
-            "cd; kctl plugin new other; kctl plugin install ./other --all-nodes",
-        )
+    m1.sh("cd; kctl plugin new other; kctl plugin install ./other --all-nodes")
         .ok();
-    assert_eq!(
-        machines
-            .sh(1, "find /opt/home -user root; find /opt/kctl ! -user root")
-            .ok(),
-        ""
-    );
+    let find_wrong_owners = "find /opt/home -user root; find /opt/kctl ! -user root";
+    assert_eq!(m1.sh(find_wrong_owners).ok(), "");
 
-    machines
-        .sh(1, &format!("rm -r /opt/home; ! grep /opt/home {CONF}"))
+    m1.sh(&format!("rm -r /opt/home; ! grep /opt/home {CONF}"))
         .ok();
-    machines
-        .sh(1, "kctl plugin remove stamp --all-nodes --yes")
-        .ok();
+    m1.sh("kctl plugin remove stamp --all-nodes --yes").ok();
 }

@@ -1,5 +1,8 @@
 //! The agent judges a change by Kong's error log, which also quotes text from clients. Text that
 //! imitates Kong's own errors must not change the verdict.
+//!
+//! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
+//! rolls out another version, whose handler contains the given Lua code.
 
 use kctl_tests::clients::Clients;
 use kctl_tests::until;

@@ -1,5 +1,8 @@
 //! An outage of Kong's database during a change. Operations wait for its end, the status reports it
 //! as one problem, and the errors that it causes do not count against a release.
+//!
+//! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
+//! rolls out another version, whose handler contains the given Lua code.
 
 use std::fs;
 use std::path::PathBuf;
@@ -103,6 +106,7 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
     );
     cluster.wait_for_reason(&id, "BAKING");
 
+    // The outage begins while the rollout watches its first wave, and makes the plugin throw.
     database.disconnect();
     cluster.wait_for_reason(&id, OUTAGE);
     let before = clients.fewest_requests();
@@ -115,6 +119,7 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
     });
     assert_eq!(codes(&cluster.json(&["status"])["attention"]), [OUTAGE]);
 
+    // Other commands name the database too, and not the plugin.
     let doctor = cluster.kctl(&["doctor"]);
     assert!(doctor.stdout.contains("Postgres at"), "{doctor:?}");
     assert!(!doctor.stdout.contains(PLUGIN), "{doctor:?}");

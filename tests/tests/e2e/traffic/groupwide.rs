@@ -1,5 +1,8 @@
 //! The traffic check for changes without a canary: a configuration, or the deletion of one in a
 //! removal, reaches all nodes at once. kctl watches afterwards, and undoes a harmful change.
+//!
+//! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
+//! rolls out another version, whose handler contains the given Lua code.
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::kong_nodes::{attach, restart_with_settings, wait_until_served};
@@ -10,9 +13,9 @@ use crate::fixtures::exit_code;
 use crate::fixtures::output::assert_contains;
 
 /// Code that misbehaves for certain values of the configuration field `header`.
-const MISBEHAVES_BY_CONFIG: &str = "if conf.header == 'x-throws' then return conf.limits.minute end \
-                     if conf.header == 'x-fails' then return kong.response.exit(500) end \
-                     if conf.header == 'x-denies' then return kong.response.exit(403) end";
+const MISBEHAVES_BY_CONFIG: &str = "if conf.header == 'x-throws' then return conf.limits.minute \
+    end if conf.header == 'x-fails' then return kong.response.exit(500) end \
+    if conf.header == 'x-denies' then return kong.response.exit(403) end";
 
 /// Starts a cluster in which kctl manages the plugin's configuration.
 fn start_with_managed_config(nodes: usize) -> LiveRoute {
@@ -62,7 +65,7 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
     until_all_answer(&cluster.nodes(), 200);
     let _clients = start_clients(&cluster.nodes());
 
-    // The errors of an attempt that was undone do not count as old ones.
+    // The first value comes twice: errors of an undone attempt must not count as existing before.
     for (header, code) in [
         ("x-throws", "PLUGIN_THROWS"),
         ("x-throws", "PLUGIN_THROWS"),
@@ -94,7 +97,7 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
     assert!(stdout.starts_with('✔'), "{stdout}");
     assert!(stdout.contains("requests, no errors"), "{stdout}");
 
-    // The upstream closes its connections without an answer.
+    // The upstream fails right after a harmless change. kctl reports the 5xx, and undoes nothing.
     let started = set_header(cluster, "x-other", &["--detach"]);
     upstream.fail("", "");
     started.ok();
@@ -161,6 +164,7 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
             .then_some(())
     });
 
+    // An upgrade that renames the value is rolled back too.
     install(
         cluster,
         "2.0.0",

@@ -1,5 +1,8 @@
 //! Plugins that load and throw on requests. The route's upstream is down throughout, so every
 //! request logs an error that is not the plugin's.
+//!
+//! `install` rolls out a version of the test plugin `moody`, whose handler contains the given Lua
+//! code. The node that gets it first is the canary.
 
 use std::fs;
 use std::path::Path;
@@ -70,9 +73,11 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
     // Errors on every request, on every tenth, after the response, and in a timer.
     let faulty_handlers = [
         THROWS,
-        "local n = 0 function Handler:access(conf) n = n + 1 return n % 10 == 0 and conf.limits.minute end",
+        "local n = 0 function Handler:access(conf) \
+         n = n + 1 return n % 10 == 0 and conf.limits.minute end",
         "function Handler:log(conf) return conf.limits.minute end",
-        "function Handler:access(conf) ngx.timer.at(0, function() return conf.limits.minute end) end",
+        "function Handler:access(conf) ngx.timer.at(0, \
+         function() return conf.limits.minute end) end",
     ];
 
     for (minor, code) in faulty_handlers.iter().enumerate() {
@@ -130,7 +135,8 @@ fn only_new_errors_of_the_plugin_itself_count() {
     wait_for_errors_on(&cluster, 1);
 
     // Neither the other plugin's errors count, nor an error that the plugin catches and logs.
-    let logs_caught_error = "function Handler:access() kong.log.err(select(2, pcall(function() error('caught') end))) end";
+    let logs_caught_error = "function Handler:access() kong.log.err(select(2, \
+        pcall(function() error('caught') end))) end";
     let output = install(&cluster, "1.1.0", logs_caught_error, &["--bake", "1s"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
@@ -179,15 +185,9 @@ fn later_errors_show_with_the_command_that_ends_them() {
         assert!(doctor.stdout.contains(LUA_ERROR), "{doctor:?}");
         assert!(!doctor.stdout.contains("healthy"), "{doctor:?}");
 
-        cluster
-            .kctl(
-                &expected
-                    .split(' ')
-                    .skip(1)
-                    .chain(["-y"])
-                    .collect::<Vec<_>>(),
-            )
-            .ok();
+        let mut args: Vec<_> = expected.strip_prefix("kctl ").unwrap().split(' ').collect();
+        args.push("-y");
+        cluster.kctl(&args).ok();
         until("the errors to end", || {
             throwing_problem(&cluster).is_none().then_some(())
         });
@@ -216,8 +216,9 @@ fn later_errors_show_with_the_command_that_ends_them() {
 #[test]
 fn probes_check_a_quiet_route() {
     let cluster = start_serving(2);
-    let guard = "function Handler:access() local get = kong.request.get_header \
-                 return kong.response.exit(get('apikey') == 'opensesame' and get('host') == 'shop.test' and 200 or 401) end";
+    let guard = "function Handler:access() local get = kong.request.get_header return \
+        kong.response.exit(get('apikey') == 'opensesame' and get('host') \
+        == 'shop.test' and 200 or 401) end";
     let probe = [
         "--probe",
         "GET /r",

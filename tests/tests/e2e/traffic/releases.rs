@@ -1,5 +1,8 @@
 //! Releases that load and throw no Lua error, but still harm clients: with 5xx or 4xx responses,
 //! slow requests, crashing workers or growing memory.
+//!
+//! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
+//! rolls out another version, whose handler contains the given Lua code.
 
 use std::fs;
 
@@ -15,7 +18,8 @@ use super::{
 use crate::fixtures::exit_code;
 use crate::fixtures::output::assert_contains;
 
-const FAILS: &str = "kong.log.err('no backend for ', kong.request.get_query_arg('key')) return kong.response.exit(500)";
+const FAILS: &str = "kong.log.err('no backend for ', \
+    kong.request.get_query_arg('key')) return kong.response.exit(500)";
 const DENIES: &str = "return kong.response.exit(401)";
 const CRASHES: &str = "if math.random(5) == 1 then os.execute('kill -9 ' .. ngx.worker.pid()) end";
 /// On a busy machine all nodes are slow, which can hide a slow release. A long bake lets kctl
@@ -44,6 +48,8 @@ fn assert_rolled_back(output: &KctlOutput, expected_parts: &[&str]) {
 fn a_release_that_fails_or_denies_requests_reaches_one_node() {
     let LiveRoute { cluster, .. } = &LiveRoute::start(3, "");
     let _clients = start_clients(&cluster.nodes());
+
+    // The handler's code, and the parts that kctl's error must have.
     let harmful_releases = [
         (
             FAILS,
@@ -79,6 +85,7 @@ fn a_release_that_fails_or_denies_requests_reaches_one_node() {
         until_all_answer(&cluster.nodes(), 200);
     }
 
+    // The user can accept the rejections as intended.
     let stdout = install(
         cluster,
         "3.0.0",
@@ -218,7 +225,8 @@ fn harm_that_begins_after_the_rollout_shows_in_the_status() {
     // The release misbehaves only while a marker file exists, so it passes its rollout.
     let if_marker = |name: &str| format!("if io.open('{}/{name}') then", cluster.temp().display());
     let misbehaviour = format!(
-        "{} kept[#kept + 1] = string.rep('x', 2^20) .. #kept end {} return kong.response.exit(500) end {} {CRASHES} end",
+        "{} kept[#kept + 1] = string.rep('x', 2^20) .. #kept end \
+         {} return kong.response.exit(500) end {} {CRASHES} end",
         if_marker("leaks"),
         if_marker("fails"),
         if_marker("crashes")

@@ -2,6 +2,9 @@
 //!
 //! It does not wait for a maintenance window, a lost node or another operation. It still respects
 //! a person's hold, and loses no data (I24).
+//!
+//! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
+//! rolls out another version, whose handler contains the given Lua code.
 
 use std::fs;
 

@@ -2,7 +2,7 @@
 //!
 //! The cluster's level rises once all members support a higher one. A member *marks* its data
 //! directory with that level, in the file `feature-level`, and rejects data of a level above its
-//! own. An older agent gets specs without the fields that it does not know.
+//! own. An older agent gets its desired state (its spec) without the fields that it does not know.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,6 +30,9 @@ use crate::fixtures::output::assert_contains;
 
 /// The level of a future build.
 const FUTURE_LEVEL: Level = Level(Level::SUPPORTED.0 + 1);
+
+/// The log position of the stores that these tests write.
+const LOG_INDEX: u64 = 7;
 
 fn checksums(dir: &Path) -> String {
     let mut find = Command::new("find");
@@ -67,6 +70,7 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
     // Three members and one agent.
     assert_eq!(cluster.kctl(&["status"]).ok().matches(version).count(), 4);
 
+    // With the mark of a later build, the member refuses to start and changes no file.
     let data = cluster.dir.join("members/1/data");
     let mark = data.join("feature-level");
     until_marked(&data, Level::SUPPORTED);
@@ -77,11 +81,8 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
     assert_eq!(checksums(&data), before);
 }
 
-#[test]
-fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
-    let workstation = Workstation::default();
-    let member = MemberFile::write(workstation.dir(), 1, "http", "");
-    // Write a store at level 3, in which member 2 is still joining and will never answer.
+/// Writes the member's store at level 3, with a member 2 that is still joining and never answers.
+fn seed_store_at_level_3(member: &MemberFile) {
     let dead_url = format!("http://{}", Members::free_addresses(1)[0]);
     let own_address = MemberAddress {
         grpc: member.grpc.clone(),
@@ -126,7 +127,21 @@ fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
         },
     )
     .unwrap();
-    seed(&member.data_dir, 1, &[(1, own_address)].into(), 7, &state).unwrap();
+    seed(
+        &member.data_dir,
+        1,
+        &[(1, own_address)].into(),
+        LOG_INDEX,
+        &state,
+    )
+    .unwrap();
+}
+
+#[test]
+fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
+    let workstation = Workstation::default();
+    let member = MemberFile::write(workstation.dir(), 1, "http", "");
+    seed_store_at_level_3(&member);
 
     let _running = Daemon::member(&member.path);
     let kctl = |args: &[&str]| workstation.kctl(&[&["--server", &member.grpc], args].concat());
@@ -149,7 +164,7 @@ fn a_snapshot_of_a_later_build_is_rejected_without_the_mark() {
         &member.data_dir,
         1,
         &[(1, MemberAddress::default())].into(),
-        7,
+        LOG_INDEX,
         &future_state,
     )
     .unwrap();
@@ -215,6 +230,7 @@ fn an_agent_of_the_first_release_gets_only_fields_it_knows_and_blocks_encryption
     let _running = Daemon::member(&member.path);
     let kctl = |args: &[&str]| workstation.kctl(&[&["--server", &member.grpc], args].concat());
     until("a leader", || (kctl(&["status"]).code == 0).then_some(()));
+    // The first connection registers the node `old`.
     receive_specs(&member.grpc, &NodeStatus::default(), 1);
     kctl(&["group", "set", "--secret-fields", "my-auth=config.token"]).ok();
 

@@ -314,6 +314,7 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
         let state: ClusterState = consensus.capture().state;
         vault.check().await.unwrap();
 
+        // The removal of `gamma` saved one entity, encrypted.
         let saved = vault
             .load_and_unseal("default/gamma", state.saved_entities().first().unwrap())
             .await
@@ -347,7 +348,7 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
                 .starts_with(b"-----")
         );
 
-        let find = |file| {
+        let check_token = |file| {
             let token: Token = released.json(file)["token"]
                 .as_str()
                 .unwrap()
@@ -359,8 +360,8 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
                 .map(drop)
                 .map_err(|fault| fault.code)
         };
-        assert_eq!(find("viewer.json"), Ok(()));
-        assert_eq!(find("revoked.json"), Err(Code::TOKEN_REVOKED));
+        assert_eq!(check_token("viewer.json"), Ok(()));
+        assert_eq!(check_token("revoked.json"), Err(Code::TOKEN_REVOKED));
     }
 }
 

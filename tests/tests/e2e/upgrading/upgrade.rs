@@ -1,6 +1,9 @@
 //! Replaces the members and agents of a released build one by one, while operations run.
 //!
 //! `KCTL_TEST_RELEASED` names the released `kctl`. `tests/scripts/soak` builds it from git.
+//!
+//! The cluster's *feature level* rises only when all members support a higher one. Until then, a
+//! new leader must reject what the old members would not understand.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -84,6 +87,28 @@ impl Upgrade {
     }
 }
 
+/// Installs a plugin through a new leader while two members are still old.
+fn install_on_mixed_cluster(upgrade: &Upgrade, former_level: u64) {
+    let cluster = &upgrade.cluster;
+    let source = upgrade.write_plugin("mixed");
+    let install = ["plugin", "install", source.as_str(), "--all-nodes"];
+    if former_level >= Level::THREE.0.into() {
+        cluster.kctl(&install).ok();
+        assert_eq!(upgrade.level(), former_level);
+        return;
+    }
+
+    // Below level 3, a probe is rejected and the install goes without the traffic check.
+    cluster
+        .kctl(&[&install[..], &["--probe", "GET /r"]].concat())
+        .fails_with("but member 2 runs an older kctl");
+    let stdout = cluster.kctl(&install).ok();
+    assert!(
+        stdout.contains("not checked (a member runs an older kctl)"),
+        "{stdout}"
+    );
+}
+
 #[test]
 #[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/scripts/soak builds them"]
 fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
@@ -122,37 +147,9 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
 
     // A new leader with two old members, which must understand every entry for a quorum.
     upgrade.replace_member(1);
-    let mixed = upgrade.write_plugin("mixed");
-    if reports_level {
-        upgrade
-            .cluster
-            .kctl(&["plugin", "install", &mixed, "--all-nodes"])
-            .ok();
-        assert_eq!(upgrade.level(), former_level);
-    } else {
-        upgrade
-            .cluster
-            .kctl(&[
-                "plugin",
-                "install",
-                &mixed,
-                "--all-nodes",
-                "--probe",
-                "GET /r",
-            ])
-            .fails_with("but member 2 runs an older kctl");
-        let output = upgrade
-            .cluster
-            .kctl(&["plugin", "install", &mixed, "--all-nodes"]);
-        assert_eq!(output.code, 0, "{output:?}");
-        assert!(
-            output
-                .stdout
-                .contains("not checked (a member runs an older kctl)"),
-            "{output:?}"
-        );
-    }
+    install_on_mixed_cluster(&upgrade, former_level);
 
+    // Secret fields can be set only if the old build knows plugin configurations.
     let has_configs = upgrade.old_kctl("config --help").code == 0;
     let secret_fields = ["group", "set", "--secret-fields", "mixed=config.header"];
     let output = upgrade.cluster.kctl(&secret_fields);
@@ -185,6 +182,7 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
         .ok();
     upgrade.replace_agent("kong-3");
 
+    // Everything runs the new build, and both operations finish.
     upgrade.promote(&operations);
     for id in &operations {
         assert_eq!(upgrade.cluster.wait_until_ended(id)["phase"], "Succeeded");

@@ -74,7 +74,8 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
     let search_path = path_with_kong(&cluster.nodes()[0]);
-    let code_with_library = "local acme = require 'acme'\nfunction Handler:access() kong.response.set_header('x-NAME', acme) end";
+    let code_with_library = "local acme = require 'acme'\n\
+        function Handler:access() kong.response.set_header('x-NAME', acme) end";
 
     // The installed releases only allow configuring the plugins. The pods get the exported ones.
     for name in ["one", "two"] {
@@ -123,6 +124,9 @@ fn a_failed_export_leaves_the_former_one_unchanged() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
     let search_path = path_with_kong(&cluster.nodes()[0]);
+
+    // Each source goes into a directory `NAME-VERSION`. Three plugins need the library `acme`, of
+    // which `old` and `new` are different copies.
     plugins::working(root, "good", "1.0.0");
     plugins::working(root, "good", "2.0.0");
     plugins::with_code(
@@ -199,7 +203,8 @@ fn a_lock_gives_the_same_bytes_after_a_newer_library_appears() {
     );
     assert_eq!(
         String::from_utf8_lossy(&first[Path::new("kong.env")]),
-        "KONG_LUA_PACKAGE_PATH=\";/opt/plugins/?.lua;/opt/plugins/?/init.lua;;\"\nKONG_PLUGINS=bundled,rocky\n"
+        "KONG_LUA_PACKAGE_PATH=\";/opt/plugins/?.lua;/opt/plugins/?/init.lua;;\"\n\
+         KONG_PLUGINS=bundled,rocky\n"
     );
 }
 

@@ -28,20 +28,26 @@ const RESPONDS_500: &str = "function Handler:access() return kong.response.exit(
 
 /// A Kong whose route `/r` uses `moody` 1.0.0 with this code.
 fn start_with_plugin(code: &str) -> LocalKong {
-    let lone = LocalKong::start();
-    lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", code))
+    let local_kong = LocalKong::start();
+    local_kong
+        .install(&plugins::with_code(
+            local_kong.temp(),
+            "moody",
+            "1.0.0",
+            code,
+        ))
         .ok();
-    use_on_route(&lone.cluster, "moody");
-    wait_for_version(&lone, Some("1.0.0"));
-    lone
+    use_on_route(&local_kong.cluster, "moody");
+    wait_for_version(&local_kong, Some("1.0.0"));
+    local_kong
 }
 
-fn wait_for_version(lone: &LocalKong, version: Option<&str>) {
-    wait_until_served(std::slice::from_ref(&lone.node), version);
+fn wait_for_version(local_kong: &LocalKong, version: Option<&str>) {
+    wait_until_served(std::slice::from_ref(&local_kong.node), version);
 }
 
-fn start_traffic(lone: &LocalKong) -> Clients {
-    let clients = Clients::start(std::slice::from_ref(&lone.node));
+fn start_traffic(local_kong: &LocalKong) -> Clients {
+    let clients = Clients::start(std::slice::from_ref(&local_kong.node));
     until("some traffic", || {
         (clients.fewest_requests() > 80).then_some(())
     });
@@ -49,15 +55,15 @@ fn start_traffic(lone: &LocalKong) -> Clients {
 }
 
 /// Starts a command, and returns once the embedded agent has logged `log_text` once more.
-fn spawn_until_logged(lone: &LocalKong, args: &[&str], log_text: &str, out: Stdio) -> Child {
+fn spawn_until_logged(local_kong: &LocalKong, args: &[&str], log_text: &str, out: Stdio) -> Child {
     let count = || {
-        fs::read_to_string(lone.directory().join("state/log"))
+        fs::read_to_string(local_kong.directory().join("state/log"))
             .unwrap_or_default()
             .matches(log_text)
             .count()
     };
     let before = count();
-    let child = lone
+    let child = local_kong
         .command(args)
         .stdout(out)
         .stderr(Stdio::piped())
@@ -68,7 +74,7 @@ fn spawn_until_logged(lone: &LocalKong, args: &[&str], log_text: &str, out: Stdi
 }
 
 /// Kills a command once it has logged `log_text`. Also checks that it listens on no port.
-fn kill_when_logged(lone: &LocalKong, args: &[&str], log_text: &str) {
+fn kill_when_logged(local_kong: &LocalKong, args: &[&str], log_text: &str) {
     // The stand-in can finish a change between two polls of the log. So give the command a full
     // standard output, on which it blocks before it can end.
     let (mut full_socket, _unread) = UnixStream::pair().unwrap();
@@ -76,7 +82,12 @@ fn kill_when_logged(lone: &LocalKong, args: &[&str], log_text: &str) {
     while full_socket.write(&[0; 4096]).is_ok() {}
     full_socket.set_nonblocking(false).unwrap();
 
-    let mut child = spawn_until_logged(lone, args, log_text, OwnedFd::from(full_socket).into());
+    let mut child = spawn_until_logged(
+        local_kong,
+        args,
+        log_text,
+        OwnedFd::from(full_socket).into(),
+    );
     let ports = listening_ports(child.id());
     child.kill().unwrap();
 
@@ -89,8 +100,9 @@ fn kill_when_logged(lone: &LocalKong, args: &[&str], log_text: &str) {
     assert_eq!(ports, [0_u16; 0]);
 }
 
-fn revisions(lone: &LocalKong) -> Vec<Value> {
-    lone.json(&["plugin", "history", "moody"])
+fn revisions(local_kong: &LocalKong) -> Vec<Value> {
+    local_kong
+        .json(&["plugin", "history", "moody"])
         .as_array()
         .unwrap()
         .iter()
@@ -100,10 +112,10 @@ fn revisions(lone: &LocalKong) -> Vec<Value> {
 
 #[test]
 fn install_rollback_removal_and_undo_each_take_one_command() {
-    let lone = LocalKong::start();
-    let conf = fs::read_to_string(str_field(&lone.node, "conf")).unwrap();
-    let output = lone.install(&plugins::with_code(
-        lone.temp(),
+    let local_kong = LocalKong::start();
+    let conf = fs::read_to_string(str_field(&local_kong.node, "conf")).unwrap();
+    let output = local_kong.install(&plugins::with_code(
+        local_kong.temp(),
         "moody",
         "1.0.0",
         RESPONDS_200,
@@ -115,65 +127,79 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
         "{output:?}"
     );
     assert_contains(&output.ok(), "✔ moody 1.0.0 is loaded on 1/1 node");
-    use_on_route(&lone.cluster, "moody");
-    wait_for_version(&lone, Some("1.0.0"));
+    use_on_route(&local_kong.cluster, "moody");
+    wait_for_version(&local_kong, Some("1.0.0"));
 
     // Harmful upgrades are rolled back.
-    let clients = start_traffic(&lone);
+    let clients = start_traffic(&local_kong);
     for (version, code, error_code) in [
         ("2.0.0", THROWS, "PLUGIN_THROWS"),
         ("3.0.0", RESPONDS_500, "ERRORS_ROSE"),
     ] {
-        let output = lone.install(&plugins::with_code(lone.temp(), "moody", version, code));
+        let output = local_kong.install(&plugins::with_code(
+            local_kong.temp(),
+            "moody",
+            version,
+            code,
+        ));
         assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
         assert!(
             output.stderr.contains("kctl operation status --local "),
             "{output:?}"
         );
         output.fails_with(error_code);
-        assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
+        assert_eq!(local_kong.loaded_version("moody").as_deref(), Some("1.0.0"));
     }
     drop(clients);
 
-    let stdout = lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
+    // A removal restores kong.conf, and its undo brings the plugin back on its route.
+    let stdout = local_kong
+        .kctl(&["plugin", "remove", "moody", "--yes"])
+        .ok();
     assert!(
         stdout.contains("undo: kctl plugin undo moody --local\n"),
         "{stdout}"
     );
     assert_eq!(
-        fs::read_to_string(str_field(&lone.node, "conf")).unwrap(),
+        fs::read_to_string(str_field(&local_kong.node, "conf")).unwrap(),
         conf
     );
-    assert_eq!(lone.json(&["plugin", "list"]), serde_json::json!([]));
+    assert_eq!(local_kong.json(&["plugin", "list"]), serde_json::json!([]));
 
-    lone.kctl(&["plugin", "undo", "moody"]).ok();
-    wait_for_version(&lone, Some("1.0.0"));
-    let status = lone.kctl(&["status"]).ok();
+    local_kong.kctl(&["plugin", "undo", "moody"]).ok();
+    wait_for_version(&local_kong, Some("1.0.0"));
+    let status = local_kong.kctl(&["status"]).ok();
     assert!(status.contains("✔ moody 1.0.0"), "{status}");
     assert!(!status.contains("MEMBER"), "{status}");
 }
 
 #[test]
 fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
-    let code = "function Handler:access(conf) assert(conf.header ~= 'bad') return kong.response.exit(200) end";
-    let lone = start_with_plugin(code);
-    lone.kctl(&[
-        "config",
-        "adopt",
-        str_field(
-            &lone.cluster.entities(&lone.node, "moody").unwrap()[0],
-            "id",
-        ),
-        "--yes",
-    ])
-    .ok();
+    let code = "function Handler:access(conf) assert(conf.header ~= 'bad') \
+        return kong.response.exit(200) end";
+    let local_kong = start_with_plugin(code);
+    local_kong
+        .kctl(&[
+            "config",
+            "adopt",
+            str_field(
+                &local_kong
+                    .cluster
+                    .entities(&local_kong.node, "moody")
+                    .unwrap()[0],
+                "id",
+            ),
+            "--yes",
+        ])
+        .ok();
 
+    // Twice with an access log, and then without one.
     for log in ["logs/access.log", "logs/access.log", "off"] {
         if log == "off" {
-            restart_with_settings(&lone.node, &[("proxy_access_log", log)]);
+            restart_with_settings(&local_kong.node, &[("proxy_access_log", log)]);
         }
-        let _clients = start_traffic(&lone);
-        let output = lone.kctl(&[
+        let _clients = start_traffic(&local_kong);
+        let output = local_kong.kctl(&[
             "config",
             "set",
             "moody",
@@ -190,28 +216,31 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
             "{output:?}"
         );
         output.fails_with("↺ Undone");
-        wait_for_version(&lone, Some("1.0.0"));
+        wait_for_version(&local_kong, Some("1.0.0"));
     }
 }
 
 #[test]
 fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
-    let lone = LocalKong::start();
-    let source = plugins::with_code(lone.temp(), "moody", "1.0.0", RESPONDS_200);
+    let local_kong = LocalKong::start();
+    let source = plugins::with_code(local_kong.temp(), "moody", "1.0.0", RESPONDS_200);
+
+    // Kill an install during its preflight. Even a command that only reads finishes it.
     kill_when_logged(
-        &lone,
+        &local_kong,
         &["plugin", "install", source.to_str().unwrap()],
         "trying a scratch Kong",
     );
-    assert_eq!(lone.json(&["plugin", "list"])[0]["stage"], "Enabled");
-    use_on_route(&lone.cluster, "moody");
-    wait_for_version(&lone, Some("1.0.0"));
+    assert_eq!(local_kong.json(&["plugin", "list"])[0]["stage"], "Enabled");
+    use_on_route(&local_kong.cluster, "moody");
+    wait_for_version(&local_kong, Some("1.0.0"));
 
-    let clients = start_traffic(&lone);
-    let bad_release = plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS);
+    // Kill a harmful upgrade. The next command rolls it back.
+    let clients = start_traffic(&local_kong);
+    let bad_release = plugins::with_code(local_kong.temp(), "moody", "2.0.0", THROWS);
     // Only as JSON does a rollback have a result on standard output.
     kill_when_logged(
-        &lone,
+        &local_kong,
         &[
             "plugin",
             "install",
@@ -221,29 +250,30 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
         ],
         "changing the running Kong",
     );
-    lone.kctl(&["status"]).ok();
-    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
+    local_kong.kctl(&["status"]).ok();
+    assert_eq!(local_kong.loaded_version("moody").as_deref(), Some("1.0.0"));
     drop(clients);
 
+    // Kill a removal and an undo. Repeating each finishes it, and starts no second one.
     let remove = ["plugin", "remove", "moody", "--yes"];
-    kill_when_logged(&lone, &remove, "trying a scratch Kong without");
-    assert_contains(&lone.kctl(&remove).ok(), "✔ removed moody");
+    kill_when_logged(&local_kong, &remove, "trying a scratch Kong without");
+    assert_contains(&local_kong.kctl(&remove).ok(), "✔ removed moody");
 
     let undo = ["plugin", "undo", "moody"];
-    let before = revisions(&lone).len();
-    kill_when_logged(&lone, &undo, "trying a scratch Kong with");
-    assert_contains(&lone.kctl(&undo).ok(), "✔ moody is 1.0.0 again");
-    assert_eq!(revisions(&lone).len(), before + 1);
-    wait_for_version(&lone, Some("1.0.0"));
+    let before = revisions(&local_kong).len();
+    kill_when_logged(&local_kong, &undo, "trying a scratch Kong with");
+    assert_contains(&local_kong.kctl(&undo).ok(), "✔ moody is 1.0.0 again");
+    assert_eq!(revisions(&local_kong).len(), before + 1);
+    wait_for_version(&local_kong, Some("1.0.0"));
 }
 
 #[test]
 fn ctrl_c_lets_a_harmful_release_roll_back() {
-    let lone = start_with_plugin(RESPONDS_200);
-    let _clients = start_traffic(&lone);
-    let bad_release = plugins::with_code(lone.temp(), "moody", "2.0.0", RESPONDS_500);
+    let local_kong = start_with_plugin(RESPONDS_200);
+    let _clients = start_traffic(&local_kong);
+    let bad_release = plugins::with_code(local_kong.temp(), "moody", "2.0.0", RESPONDS_500);
     let child = spawn_until_logged(
-        &lone,
+        &local_kong,
         &["plugin", "install", bad_release.to_str().unwrap()],
         "changing the running Kong",
         Stdio::piped(),
@@ -251,41 +281,43 @@ fn ctrl_c_lets_a_harmful_release_roll_back() {
 
     signal(&child.id().into(), "INT");
     KctlOutput::from(child.wait_with_output().unwrap()).fails_with("↺ Rolled back");
-    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
+    assert_eq!(local_kong.loaded_version("moody").as_deref(), Some("1.0.0"));
 }
 
 #[test]
 fn drift_is_repaired_only_by_a_command_that_changes_something() {
-    let lone = LocalKong::start();
-    let source = plugins::working(lone.temp(), "moody", "1.0.0");
-    let conf = str_field(&lone.node, "conf");
-    let prefix = str_field(&lone.node, "prefix");
+    let local_kong = LocalKong::start();
+    let source = plugins::working(local_kong.temp(), "moody", "1.0.0");
+    let conf = str_field(&local_kong.node, "conf");
+    let prefix = str_field(&local_kong.node, "prefix");
     let original = fs::read(conf).unwrap();
-    lone.install(&source).ok();
+    local_kong.install(&source).ok();
 
     // A person restores the original kong.conf. Neither `status` nor a dry run undoes that.
     fs::write(conf, &original).unwrap();
-    run_kong(&lone.node, &["restart", "-c", conf, "-p", prefix]);
+    run_kong(&local_kong.node, &["restart", "-c", conf, "-p", prefix]);
     until("Kong", || {
-        (lone.json(&["status"])["nodes"][0]["ready"] == true).then_some(())
+        (local_kong.json(&["status"])["nodes"][0]["ready"] == true).then_some(())
     });
 
-    let status = lone.kctl(&["status"]).ok();
+    let status = local_kong.kctl(&["status"]).ok();
     assert!(status.contains("DRIFT_CONF"), "{status}");
     assert!(status.contains("the next change repairs this"), "{status}");
-    lone.kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"])
+    local_kong
+        .kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"])
         .ok();
     assert_eq!(fs::read(conf).unwrap(), original);
-    assert_eq!(lone.loaded_version("moody"), None);
+    assert_eq!(local_kong.loaded_version("moody"), None);
 
-    lone.install(&source).ok();
-    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
+    local_kong.install(&source).ok();
+    assert_eq!(local_kong.loaded_version("moody").as_deref(), Some("1.0.0"));
 
     // A hold stops a change. The only node cannot be excused, so kctl does not suggest that.
-    lone.kctl(&["node", "hold", "local", "-m", "see kctl status"])
+    local_kong
+        .kctl(&["node", "hold", "local", "-m", "see kctl status"])
         .ok();
-    let upgrade = plugins::working(lone.temp(), "moody", "2.0.0");
-    let install = lone.kctl(&[
+    let upgrade = plugins::working(local_kong.temp(), "moody", "2.0.0");
+    let install = local_kong.kctl(&[
         "plugin",
         "install",
         upgrade.to_str().unwrap(),
@@ -293,7 +325,7 @@ fn drift_is_repaired_only_by_a_command_that_changes_something() {
         "3s",
     ]);
     assert_eq!(install.code, exit_code::IN_PROGRESS, "{install:?}");
-    let operation = lone.kctl(&["operation", "status", "moody"]).ok();
+    let operation = local_kong.kctl(&["operation", "status", "moody"]).ok();
     for output in [install.stderr, operation] {
         assert_contains(
             &output,
@@ -305,21 +337,22 @@ fn drift_is_repaired_only_by_a_command_that_changes_something() {
 
 #[test]
 fn status_shows_errors_from_before_the_command() {
-    let lone = start_with_plugin(RESPONDS_200);
-    lone.kctl(&[
-        "plugin",
-        "install",
-        plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS)
-            .to_str()
-            .unwrap(),
-        "--no-traffic-check",
-    ])
-    .ok();
-    assert!(!lone.kctl(&["status"]).ok().contains("PLUGIN_THROWS"));
+    let local_kong = start_with_plugin(RESPONDS_200);
+    local_kong
+        .kctl(&[
+            "plugin",
+            "install",
+            plugins::with_code(local_kong.temp(), "moody", "2.0.0", THROWS)
+                .to_str()
+                .unwrap(),
+            "--no-traffic-check",
+        ])
+        .ok();
+    assert!(!local_kong.kctl(&["status"]).ok().contains("PLUGIN_THROWS"));
 
     // One request fails while no command runs.
-    proxy_header(&lone.node, "/r", "x-tried");
-    let status = lone.kctl(&["status"]).ok();
+    proxy_header(&local_kong.node, "/r", "x-tried");
+    let status = local_kong.kctl(&["status"]).ok();
     assert!(status.contains("PLUGIN_THROWS"), "{status}");
     assert!(
         status.contains("kctl plugin undo moody --local"),
@@ -342,9 +375,9 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
             "kong-2",
         ])
         .ok();
-    let lone = LocalKong::from_cluster(cluster);
+    let local_kong = LocalKong::from_cluster(cluster);
     let list = |node: &Value, directory: &std::path::Path| {
-        let mut command = lone.cluster.command(&[
+        let mut command = local_kong.cluster.command(&[
             "plugin",
             "list",
             "--local",
@@ -366,61 +399,73 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
     list(&cluster_node, &directory).fails_with("AGENT_RUNNING");
 
     // One Kong belongs to one directory, and the reverse.
-    lone.install(&source).ok();
-    list(&lone.node, &directory)
-        .fails_with(&format!("KCTL_LOCAL_DIR={}", lone.directory().display()));
-    list(&cluster_node, &lone.directory()).fails_with("ALREADY_SET_UP");
+    local_kong.install(&source).ok();
+    list(&local_kong.node, &directory).fails_with(&format!(
+        "KCTL_LOCAL_DIR={}",
+        local_kong.directory().display()
+    ));
+    list(&cluster_node, &local_kong.directory()).fails_with("ALREADY_SET_UP");
     assert!(!directory.exists());
 
+    // Options and commands that need a cluster are usage errors.
     for args in [
         &["plugin", "undo", "moody", "--all-nodes"][..],
         &["plugin", "undo", "moody", "--detach"],
         &["dashboard"],
     ] {
-        assert_eq!(lone.kctl(args).code, exit_code::USAGE, "{args:?}");
+        assert_eq!(local_kong.kctl(args).code, exit_code::USAGE, "{args:?}");
     }
 }
 
 #[test]
 fn migrations_are_finished_before_the_command_ends() {
-    let lone = LocalKong::start();
-    let conf = str_field(&lone.node, "conf");
-    lone.install(&plugins::with_migrations(
-        lone.temp(),
-        "moody",
-        "1.0.0",
-        &[("000_base", false)],
-    ))
-    .ok();
-    lone.install(&plugins::with_migrations(
-        lone.temp(),
-        "moody",
-        "2.0.0",
-        &[("000_base", false), ("001_more", true)],
-    ))
-    .ok();
+    let local_kong = LocalKong::start();
+    let conf = str_field(&local_kong.node, "conf");
+    local_kong
+        .install(&plugins::with_migrations(
+            local_kong.temp(),
+            "moody",
+            "1.0.0",
+            &[("000_base", false)],
+        ))
+        .ok();
+    local_kong
+        .install(&plugins::with_migrations(
+            local_kong.temp(),
+            "moody",
+            "2.0.0",
+            &[("000_base", false), ("001_more", true)],
+        ))
+        .ok();
 
-    let migration_list = run_kong(&lone.node, &["migrations", "list", "-c", conf]);
+    let migration_list = run_kong(&local_kong.node, &["migrations", "list", "-c", conf]);
     assert!(migration_list.contains("001_more"), "{migration_list}");
     assert!(!migration_list.contains("Pending"), "{migration_list}");
-    assert_eq!(lone.json(&["status"])["attention"], serde_json::json!([]));
+    assert_eq!(
+        local_kong.json(&["status"])["attention"],
+        serde_json::json!([])
+    );
 }
 
 #[test]
 fn a_missing_member_or_agent_state_is_an_error_and_changes_nothing() {
-    let lone = LocalKong::start();
-    lone.install(&plugins::working(lone.temp(), "moody", "1.0.0"))
+    let local_kong = LocalKong::start();
+    local_kong
+        .install(&plugins::working(local_kong.temp(), "moody", "1.0.0"))
         .ok();
-    let aside = lone.temp().join("aside");
+    let aside = local_kong.temp().join("aside");
 
-    for half in ["state/member", "state/agent"].map(|half| lone.directory().join(half)) {
+    for half in ["state/member", "state/agent"].map(|half| local_kong.directory().join(half)) {
         std::fs::rename(&half, &aside).unwrap();
-        lone.kctl(&["plugin", "remove", "moody", "--yes"])
+        local_kong
+            .kctl(&["plugin", "remove", "moody", "--yes"])
             .fails_with("do not belong together");
         std::fs::remove_dir_all(&half).unwrap();
         std::fs::rename(&aside, &half).unwrap();
     }
 
-    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
-    lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
+    assert_eq!(local_kong.loaded_version("moody").as_deref(), Some("1.0.0"));
+    local_kong
+        .kctl(&["plugin", "remove", "moody", "--yes"])
+        .ok();
 }

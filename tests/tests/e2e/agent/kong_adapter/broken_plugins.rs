@@ -1,4 +1,8 @@
 //! Plugins that do not load: they are rejected before any change, or rolled back.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};

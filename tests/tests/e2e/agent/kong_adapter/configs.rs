@@ -30,7 +30,11 @@ struct FakeLeader;
 #[async_trait::async_trait]
 impl Exchange for FakeLeader {
     async fn fetch_set(&self, _: &ConfigTask) -> Result<ConfigSet, Failure> {
-        let set = json!({"entries": [{"name": "hello", "id": CONFIG_ID, "config": {}}], "owned": [CONFIG_ID], "changed": [CONFIG_ID]});
+        let set = json!({
+            "entries": [{"name": "hello", "id": CONFIG_ID, "config": {}}],
+            "owned": [CONFIG_ID],
+            "changed": [CONFIG_ID],
+        });
         Ok(serde_json::from_str(&set.to_string()).unwrap())
     }
 
@@ -63,6 +67,8 @@ async fn every_report_on_a_revision_names_what_kong_rejected() {
         refused: <_>::default(),
     };
     let idle_spec = node_spec(&ClusterState::default(), &NodeId::parse("kong-1").unwrap());
+
+    // Start the task with a lease that outlasts the test.
     let (spec_sender, spec_receiver) = watch::channel(None);
     let (_lease_sender, lease) = watch::channel(Some(Instant::now() + 10 * deadline()));
     let (report_sender, mut report_receiver) = watch::channel(None);

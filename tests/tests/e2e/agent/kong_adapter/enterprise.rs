@@ -1,5 +1,9 @@
-//! Kong Enterprise, as far as the stand-in simulates it: its RBAC token, and a scratch Kong that
-//! has no licence.
+//! Kong Enterprise, as far as the stand-in (kctl's simulated Kong) plays it: its RBAC token, and a
+//! preflight whose temporary "scratch" Kong has no licence.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use std::fs;
 
@@ -18,6 +22,8 @@ use crate::fixtures::node::{Node, SCHEMA, enact, handler};
 fn start_enterprise(extra_conf: &str) -> Option<Node> {
     let mut node = Node::of_version("3.9.1.2")?;
     node.stop();
+
+    // The stand-in takes its version from the name of its executable.
     let newer = node.path("kong-3.10.0.4");
     fs::rename(&node.bin, &newer).unwrap();
     node.bin = newer;
@@ -61,12 +67,12 @@ async fn without_a_licence_the_preflight_only_parses_and_the_node_reports_it() {
     // The preflight falls back to parsing, and the node reports that limitation.
     let first = node.write_plugin("hello", "1.0.0", "");
     boot_preflight(&kong, &first).await.unwrap();
-    let limits = kong.observe().await.warnings;
+    let warnings = kong.observe().await.warnings;
     assert!(
-        limits
+        warnings
             .iter()
-            .any(|limit| limit.code == Code::SCRATCH_UNLICENSED),
-        "{limits:?}"
+            .any(|warning| warning.code == Code::SCRATCH_UNLICENSED),
+        "{warnings:?}"
     );
 
     // Parsing still finds a broken plugin.
@@ -97,11 +103,12 @@ async fn without_a_licence_the_preflight_only_parses_and_the_node_reports_it() {
         assert_eq!(verdict.map(drop).map_err(|failure| failure.code), expected);
     }
 
-    let limits = kong.observe().await.warnings;
+    // No warning claims that the configurations went unchecked.
+    let warnings = kong.observe().await.warnings;
     assert!(
-        limits
+        warnings
             .iter()
-            .all(|limit| !limit.message.contains("did not check")),
-        "{limits:?}"
+            .all(|warning| !warning.message.contains("did not check")),
+        "{warnings:?}"
     );
 }

@@ -1,5 +1,9 @@
 //! Changes that must wait: the plugin still has entities (its configurations in Kong), or Kong or
 //! its database is down.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use kctl_node_agent::gateway::{Changes as _, Entities as _, Runtime as _, Traffic as _};
 use kctl_shared::codes::Code;
@@ -16,6 +20,8 @@ async fn a_change_waits_for_a_kong_that_is_down_or_frozen() {
     let kong = node.gateway();
     let wanted = node.write_plugin("hello", "1.0.0", "");
     let no_plugin = without("hello");
+
+    // Kong's master is frozen.
     node.signal("STOP");
     kctl_tests::until("the master to stop", || {
         let master = procfs::process::Process::new(node.pid()?).ok()?;
@@ -26,6 +32,8 @@ async fn a_change_waits_for_a_kong_that_is_down_or_frozen() {
 
     let failure = expect_waiting(enact(&kong, &wanted, &no_plugin).await);
     assert_eq!(failure.code, Code::KONG_STOPPED);
+
+    // Kong is down.
     node.signal("CONT");
     node.stop();
     let conf = node.read_conf();
@@ -95,11 +103,15 @@ async fn entities_are_found_and_deleted_by_id() {
     let entities = kong.scan(name).await.unwrap();
     let mut scopes: Vec<_> = entities
         .iter()
-        .map(|e| (e.scope.as_str(), e.target.as_str()))
+        .map(|entity| (entity.scope.as_str(), entity.target.as_str()))
         .collect();
     scopes.sort_unstable();
     assert_eq!(scopes, [("global", ""), ("service", target.as_str())]);
-    assert!(entities.iter().all(|e| e.body.contains("\"config\"")));
+    assert!(
+        entities
+            .iter()
+            .all(|entity| entity.body.contains("\"config\""))
+    );
     assert_eq!(
         kong.observe().await.enabled_in_cluster.unwrap(),
         ["cors", "hello"].map(str::to_owned).into()

@@ -1,4 +1,8 @@
 //! Nodes with unusual environments, files and users.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use kctl_node_agent::gateway::kong::Limits;
 use kctl_node_agent::gateway::{Preflight, Runtime as _};
@@ -110,7 +114,10 @@ async fn a_kong_script_that_sets_lua_path_is_supported() {
     let mut node = Node::new("plugins = bundled\n");
     let script = node.path("kong");
     let text = format!(
-        "#!/bin/sh\nLUA_PATH=\"${{LUA_PATH:+$LUA_PATH;}}/rocks/of/kong/?.lua;;\"\nexport LUA_PATH\nexec {} \"$@\"\n",
+        "#!/bin/sh\n\
+         LUA_PATH=\"${{LUA_PATH:+$LUA_PATH;}}/rocks/of/kong/?.lua;;\"\n\
+         export LUA_PATH\n\
+         exec {} \"$@\"\n",
         node.bin.display()
     );
     std::fs::write(&script, text).unwrap();

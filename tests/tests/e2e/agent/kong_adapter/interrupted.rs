@@ -1,4 +1,8 @@
 //! Agents and edits that are interrupted at any point.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure.
 
 use kctl_node_agent::gateway::{Runtime as _, WantedPlugins};
 use kctl_shared::codes::Code;

@@ -1,4 +1,8 @@
 //! Plugins that load: install, upgrade, verification and removal.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use kctl_node_agent::gateway::{Changes as _, Runtime as _};
 use kctl_shared::codes::Code;
@@ -156,7 +160,8 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     // kong.conf was edited and prepared by hand, but Kong did not reload, so it still runs the old
     // configuration.
     let second = node.write_plugin("hello", "1.0.0", "local other = true");
-    let [old, new] = [&first, &second].map(|w| w.link_dir.clone().unwrap().display().to_string());
+    let [old, new] =
+        [&first, &second].map(|wanted| wanted.link_dir.clone().unwrap().display().to_string());
     node.write_conf(&node.read_conf().replace(&old, &new));
     let conf = node.conf();
     let prefix = node.prefix();
@@ -203,6 +208,8 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     enact(&kong, &second, &first).await.unwrap();
 }
 
+/// A link directory holds the plugins that one set of workers loads. The agent must report it as
+/// in use while a worker from before the reload still serves a request.
 #[tokio::test]
 async fn the_link_dir_of_old_workers_stays_in_use() {
     let node = Node::started("");
@@ -219,7 +226,7 @@ async fn the_link_dir_of_old_workers_stays_in_use() {
     std::thread::spawn(move || {
         use std::io::{Read as _, Write as _};
         let (mut stream, _) = upstream.accept().unwrap();
-        let _some = stream.read(&mut [0; 4096]).unwrap();
+        let _request_length = stream.read(&mut [0; 4096]).unwrap();
         request_arrived.send(()).unwrap();
         wait_for_permission.recv().unwrap();
         stream
@@ -227,7 +234,13 @@ async fn the_link_dir_of_old_workers_stays_in_use() {
             .unwrap();
     });
     let text = format!(
-        "_format_version: \"3.0\"\nservices:\n- name: s\n  url: http://127.0.0.1:{port}\n  routes:\n  - name: r\n    paths: [\"/\"]\n"
+        "_format_version: \"3.0\"\n\
+         services:\n\
+         - name: s\n  \
+         url: http://127.0.0.1:{port}\n  \
+         routes:\n  \
+         - name: r\n    \
+         paths: [\"/\"]\n"
     );
     let proxy = format!("http://127.0.0.1:{}/", node.ports[0]);
     let request = std::thread::spawn(move || {
@@ -269,6 +282,7 @@ async fn the_link_dir_of_old_workers_stays_in_use() {
         observation.old_link_dirs
     );
 
+    // Once the request ends, the old worker exits and the directory is free.
     allow_response.send(()).unwrap();
     assert_eq!(request.join().unwrap().0, 200);
     until_async("the old workers to end", || async {

@@ -1,7 +1,8 @@
 //! How an upgrade updates the files that `kong prepare` generates in Kong's prefix.
 //!
-//! If only the link directory changes, the agent edits its path in these files. If anything else
-//! may have changed, it runs `kong prepare` again.
+//! Each change puts a new link directory (`gen/N`, with the plugins to load) on Kong's Lua path.
+//! If nothing else changes, the agent only edits that path in these files. Otherwise it runs
+//! `kong prepare` again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

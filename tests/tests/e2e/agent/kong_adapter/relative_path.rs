@@ -1,4 +1,8 @@
 //! A Kong that finds plugins in its working directory, through a relative `lua_package_path`.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use std::fs;
 

@@ -1,5 +1,9 @@
 //! `apply = "restart"` on versions of Kong that could also reload: each change starts a new master
 //! and sends no SIGHUP. The verification is the same.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use std::fs;
 use std::time::Duration;
@@ -35,14 +39,14 @@ async fn assert_changes_restart_kong(node: &Node) {
         observation
             .old_link_dirs
             .iter()
-            .all(|g| Some(g) == wanted.link_dir.as_ref()),
+            .all(|link_dir| Some(link_dir) == wanted.link_dir.as_ref()),
         "{observation:?}"
     );
     assert!(
         observation
             .warnings
             .iter()
-            .any(|l| l.code == Code::APPLIED_BY_RESTART),
+            .any(|warning| warning.code == Code::APPLIED_BY_RESTART),
         "{observation:?}"
     );
 
@@ -185,7 +189,9 @@ async fn an_interrupted_restart_is_finished() {
     let real_kong = node.bin.display().to_string();
     let stuck_kong = node.path("kong-stuck");
     let script = format!(
-        "#!/bin/sh\ncase $1 in restart) {real_kong} stop -p {} >/dev/null; sleep 600;; *) exec {real_kong} \"$@\";; esac\n",
+        "#!/bin/sh\n\
+         case $1 in restart) {real_kong} stop -p {} >/dev/null; sleep 600;; \
+         *) exec {real_kong} \"$@\";; esac\n",
         node.prefix().display()
     );
     fs::write(&stuck_kong, script).unwrap();
@@ -201,7 +207,11 @@ async fn an_interrupted_restart_is_finished() {
     let enact_until_master_exits = tokio::time::timeout(deadline(), async {
         tokio::select! {
             ended = enact(&kong, &wanted, &no_plugin) => panic!("{ended:?}"),
-            () = async { while is_alive(master) { tokio::time::sleep(Duration::from_millis(10)).await } } => {}
+            () = async {
+                while is_alive(master) {
+                    tokio::time::sleep(Duration::from_millis(10)).await
+                }
+            } => {}
         }
     });
     enact_until_master_exits.await.unwrap();

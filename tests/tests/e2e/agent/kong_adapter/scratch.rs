@@ -2,6 +2,10 @@
 //!
 //! It must touch nothing of the running Kong (I20). These tests check which settings it inherits,
 //! and what the agent reports when it cannot run.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -39,8 +43,11 @@ async fn a_scratch_kong_starts_without_the_nodes_listeners_files_and_peers() {
     let port = ports::reserve(1).unwrap()[0];
     // Of these settings, only `lua_max_post_args` is safe to inherit.
     let node_settings = format!(
-        "debug_listen = 127.0.0.1:{port}\nportal_gui_listen = 127.0.0.1:{port}\nfuture_cmd = /node-only\n\
-         tracing_write_endpoint = /node-only\nlua_max_post_args = 77\n"
+        "debug_listen = 127.0.0.1:{port}\n\
+         portal_gui_listen = 127.0.0.1:{port}\n\
+         future_cmd = /node-only\n\
+         tracing_write_endpoint = /node-only\n\
+         lua_max_post_args = 77\n"
     );
     let node = Node::new(&node_settings).with_environment(&[("KONG_PG_HOST", "/node-only")]);
     node.start();
@@ -118,6 +125,8 @@ async fn a_template_for_a_database_needs_no_lmdb() {
     let Some((node, _database)) = Node::on_database() else {
         return;
     };
+
+    // Restart Kong with a template that has no directives for LMDB, the store of DB-less mode.
     let conf = node.conf();
     let template = node.path("custom.template");
     let text = "pid pids/nginx.pid;\n\
@@ -235,12 +244,13 @@ async fn without_enough_memory_the_preflight_only_parses_and_the_node_reports_it
     let wanted = node.write_plugin("hello", "1.0.0", "");
     let check = kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await;
     assert_eq!(check, Ok(PreflightCheck::Parsed));
-    let limits = kong.observe().await.warnings;
+    let warnings = kong.observe().await.warnings;
     assert!(
-        limits
+        warnings
             .iter()
-            .any(|l| l.code == Code::NO_PREFLIGHT && l.message.contains("memory limit")),
-        "{limits:?}"
+            .any(|warning| warning.code == Code::NO_PREFLIGHT
+                && warning.message.contains("memory limit")),
+        "{warnings:?}"
     );
 
     // Broken plugins are still rejected, without a start of Kong.

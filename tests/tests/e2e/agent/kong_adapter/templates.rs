@@ -1,5 +1,9 @@
 //! Nodes whose nginx has more than Kong's own configuration: a custom template, edits by hand, the
 //! stream subsystem.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use std::fs;
 use std::net::TcpStream;
@@ -173,6 +177,7 @@ fn the_doctor_repairs_only_with_the_template() {
 
 #[tokio::test]
 async fn the_preflight_loads_the_stream_subsystem_where_the_node_has_one() {
+    // This module loads only in nginx's HTTP subsystem, which is enough without a stream listener.
     let http_node = Node::started("");
     let http_only = "require 'ngx.resp'";
     boot_preflight(
@@ -182,6 +187,7 @@ async fn the_preflight_loads_the_stream_subsystem_where_the_node_has_one() {
     .await
     .unwrap();
 
+    // With a stream listener, the same plugin is rejected.
     let node = Node::started(&format!(
         "stream_listen = 127.0.0.1:{}\n",
         ports::reserve(1).unwrap()[0]

@@ -1,4 +1,9 @@
-//! The same life cycle of a plugin on old and new versions of Kong, all played by the stand-in.
+//! The same life cycle of a plugin on old and new versions of Kong. The stand-in, kctl's simulated
+//! Kong, plays them all.
+//!
+//! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
+//! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
+//! failure. A preflight tests plugins without touching the running Kong.
 
 use std::fs;
 
@@ -72,7 +77,7 @@ async fn assert_life_cycle(version: &str) {
     let reports_restart = observation
         .warnings
         .iter()
-        .any(|limit| limit.code == Code::APPLIED_BY_RESTART);
+        .any(|warning| warning.code == Code::APPLIED_BY_RESTART);
     assert_eq!(reports_restart, !can_reload, "{version}");
 
     // Repeating the change does nothing.
@@ -124,7 +129,7 @@ async fn assert_broken_plugin_fails(version: &str) {
                 .await
                 .warnings
                 .iter()
-                .any(|l| l.code == Code::NO_PREFLIGHT),
+                .any(|warning| warning.code == Code::NO_PREFLIGHT),
             "{version}"
         );
 
@@ -175,6 +180,8 @@ async fn an_unsupported_kong_is_not_changed() {
         return;
     };
     let conf = node.read_conf();
+
+    // The stand-in takes its version from the name of its executable.
     for name in ["kong-0.9.3", "kong-7.0.0"] {
         let other = node.path(name);
         fs::copy(&node.bin, &other).unwrap();
@@ -187,7 +194,7 @@ async fn an_unsupported_kong_is_not_changed() {
             "{failure}"
         );
         assert_eq!(
-            kong.observe().await.trouble.map(|t| t.code),
+            kong.observe().await.trouble.map(|trouble| trouble.code),
             Some(failure.code)
         );
     }

@@ -1,4 +1,8 @@
-//! A node whose agent runs in a process of its own, and the invariants of that node.
+//! The node of the crash point tests, and its invariants.
+//!
+//! Its agent runs in a process of its own, so that a fault can end it at a *point*: a named place
+//! in a durable write, such as `conf.write.renamed`. The agent keeps releases in
+//! `store/PLUGIN/DIGEST`. Kong's Lua path names a *link directory*, `gen/N`, which links to them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -100,6 +104,8 @@ impl Machine {
         self.request(change);
         let code = self.run_agent(&[("KCTL_TEST_FAULT", &format!("{point}:{fault}"))]);
         self.assert_invariants();
+
+        // An agent without an exit code was killed by the fault. A power cut takes Kong down too.
         if fault == "power" && code.is_none() {
             self.power_cycle_kong();
             self.assert_invariants();
@@ -225,6 +231,8 @@ impl Machine {
         Some(rest[..rest.find("/?")?].into())
     }
 
+    /// Checks what must hold at any moment: kong.conf is complete, and so is every release that
+    /// is listed, running or stored.
     fn assert_invariants(&self) {
         let conf = self.node.read_conf();
         self.assert_conf_is_complete(&conf);

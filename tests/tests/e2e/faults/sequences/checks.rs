@@ -1,4 +1,5 @@
-//! The invariants that hold after every command of a sequence.
+//! The invariants that hold after every command of a random sequence: clients get the answers that
+//! the [`Model`] predicts, `kctl status` becomes quiet, and every suggested command parses.
 //!
 //! The first line of each panic message names the invariant. Shrinking compares that line to
 //! recognize the same failure.
@@ -49,6 +50,8 @@ fn send_request(node: &Value, route: Route, key: &str) -> Answer {
     }
 }
 
+/// The test plugin accepts only the route's configured key. In Lua, it also reports its version and
+/// its field `extra` in a header. Without the plugin, every request passes.
 fn predict_answer(model: &Model, language: Language, route: Route, key: &str) -> Answer {
     let Some((release, config)) = model.release().zip(model.config(route)) else {
         return Answer {

@@ -1,4 +1,7 @@
-//! Starts the Kongs of a [`Setup`] with their routes, and runs kctl against them.
+//! The system under test of the random command sequences.
+//!
+//! A [`Setup`] chooses Kong's mode, its users, and whether kctl runs as a cluster or with
+//! `--local`. [`Gateway`] starts such Kongs with their routes, and runs kctl against them.
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +25,7 @@ const LOG_LINES: usize = 40;
 enum Kongs {
     Cluster(Cluster),
     /// One Kong without an agent, for `--local`.
-    Lone(LocalKong),
+    Local(LocalKong),
 }
 
 pub struct Gateway {
@@ -61,7 +64,7 @@ impl Gateway {
 
         let kongs = match setup.control {
             Control::Cluster => Kongs::Cluster(cluster),
-            Control::Local => Kongs::Lone(LocalKong::from_cluster(cluster)),
+            Control::Local => Kongs::Local(LocalKong::from_cluster(cluster)),
         };
         let mut gateway = Self {
             setup,
@@ -97,13 +100,13 @@ impl Gateway {
             .collect();
         match &mut self.kongs {
             Kongs::Cluster(_) => self.packaged.iter_mut().for_each(PackagedNode::start_agent),
-            Kongs::Lone(lone) => lone.node = self.nodes[0].clone(),
+            Kongs::Local(local_kong) => local_kong.node = self.nodes[0].clone(),
         }
     }
 
     pub fn cluster(&self) -> &Cluster {
         match &self.kongs {
-            Kongs::Cluster(cluster) | Kongs::Lone(LocalKong { cluster, .. }) => cluster,
+            Kongs::Cluster(cluster) | Kongs::Local(LocalKong { cluster, .. }) => cluster,
         }
     }
 
@@ -119,7 +122,7 @@ impl Gateway {
     pub fn kctl(&self, args: &[&str]) -> KctlOutput {
         match &self.kongs {
             Kongs::Cluster(cluster) => cluster.kctl(args),
-            Kongs::Lone(lone) => lone.kctl(args),
+            Kongs::Local(local_kong) => local_kong.kctl(args),
         }
     }
 
@@ -127,6 +130,7 @@ impl Gateway {
         serde_json::from_str(&self.kctl(&["status", "-o", "json"]).ok()).unwrap()
     }
 
+    /// Restarts every Kong, after an upgrade of its package where it has one.
     pub fn restart(&self) {
         self.packaged.iter().for_each(PackagedNode::upgrade_package);
         for node in &self.nodes {
@@ -160,7 +164,7 @@ impl Gateway {
                 .unwrap()
                 .map(|log| log.unwrap().path())
                 .collect(),
-            Kongs::Lone(lone) => vec![lone.directory().join("state/log")],
+            Kongs::Local(local_kong) => vec![local_kong.directory().join("state/log")],
         };
         logs.extend(
             self.nodes

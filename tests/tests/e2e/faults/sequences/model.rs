@@ -1,4 +1,5 @@
-//! What each command should lead to. The model shares no code with the product.
+//! The model of the random command sequences. It says which [`Command`] is possible now, and which
+//! release and configurations Kong must serve after it. It shares no code with the product.
 //!
 //! The test plugin has two configuration fields. It answers 401 unless a request has the route's
 //! `key`. The field `extra` exists only in some releases, so that upgrades and undos change the
@@ -74,6 +75,7 @@ pub struct Model {
     former_configs: Option<Configs>,
     /// The configuration of [`Route::ByHand`].
     by_hand: Option<Config>,
+    /// The first file that was applied, which [`Command::ApplyFormer`] applies again.
     pub oldest_file: Option<ApplyFile>,
 }
 
@@ -224,7 +226,7 @@ impl Model {
         let extra = self.new_extra();
         match command {
             Command::Install => self.install(self.new_release(None)),
-            // On the way forward, kctl drops no value that a user has chosen.
+            // kctl rejects an upgrade that would drop a value that the user has chosen.
             Command::ChangeSchema if self.chosen_extra().is_some() => {}
             Command::ChangeSchema => self.install(self.new_release_with_other_schema()),
             Command::HarmAndUndo => {
@@ -268,6 +270,7 @@ impl Model {
     fn apply(&mut self, mut file: ApplyFile) {
         self.oldest_file.get_or_insert(file.clone());
         self.install(file.release);
+        // A file without the field leaves the remembered value of `extra` in place.
         if !file.release.has_extra {
             for (route, config) in &mut file.configs {
                 config.extra = self.configs.get(route).and_then(|former| former.extra);
@@ -282,6 +285,7 @@ impl Model {
         self.configure(configs);
     }
 
+    /// Replaces the configurations. Only a real change makes a revision that can be undone.
     fn configure(&mut self, configs: Configs) {
         if configs != self.configs {
             self.former_configs = Some(std::mem::replace(&mut self.configs, configs));

@@ -1,4 +1,7 @@
-//! Writes the model's releases as plugin sources, and its files for `kctl apply`.
+//! Writes the plugin sources and the files for `kctl apply` that the random command sequences use.
+//!
+//! The plugin answers 401 unless a request has the configured `key`. A [`Release`] says whether its
+//! schema also has the field `extra`, and whether it has a deliberate [`Flaw`].
 
 use std::path::{Path, PathBuf};
 
@@ -62,7 +65,8 @@ fn schema(release: Release) -> String {
         fields += &format!(", {{ extra = {{ type = 'integer', default = {DEFAULT_EXTRA} }} }}");
     }
     format!(
-        "return {{ name = 'NAME', fields = {{ {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}\n"
+        "return {{ name = 'NAME', fields = {{ {{ config = {{ type = 'record', \
+         fields = {{ {fields} }} }} }} }} }}\n"
     )
 }
 

@@ -1,5 +1,12 @@
-//! A script names a gateway and the commands that a user runs on it. It comes from a seed, or from
-//! text.
+//! The input of a random command sequence: a [`Setup`] of Kong, and the [`Command`]s that a user
+//! runs on it. A script comes from a seed, or from text such as:
+//!
+//! ```text
+//! postgres cluster lua few-routes websockets
+//! install set-key install undo
+//! ```
+//!
+//! `word_enum!` gives each variant its word in that text.
 
 use std::fmt;
 
@@ -75,8 +82,11 @@ word_enum! {
         CanaryAndAbort = "canary-and-abort",
         /// The same for an undo.
         UndoAndAbort = "undo-and-abort",
+/// A removal stops after it has deleted the configurations, and the user aborts it.
         DetachAndAbort = "detach-and-abort",
+/// Sets the plugin's field `key` on the route with traffic.
         SetKey = "set-key",
+/// The same on the route without traffic.
         SetIdleKey = "set-idle-key",
         SetExtra = "set-extra",
         ResetExtra = "reset-extra",

@@ -1,4 +1,9 @@
-//! Runs each command of a script as a user would, and checks the invariants after it.
+//! Runs each [`Command`] of a random sequence through kctl as a user would, and compares the result
+//! with the [`Model`].
+//!
+//! The test plugin has the configuration field `key`, and in some releases also `extra`. In some
+//! setups, clients keep websockets open. Each keeps the nginx workers from before a reload alive
+//! (an old worker set), and kctl limits how many such sets an ordinary change may leave.
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
@@ -49,6 +54,7 @@ impl User {
         std::mem::take(&mut self.command_lines)
     }
 
+    /// Runs the command, and panics if an invariant does not hold afterwards.
     pub fn run(&mut self, command: Command) {
         assert!(
             self.model.allows(command),
@@ -66,6 +72,8 @@ impl User {
             self.websockets.iter().flatten().all(Websocket::echoes),
             "{command} has cut a websocket"
         );
+
+        // If the new release lacks `extra`, kctl must have shown the user's value.
         let has_lost_field = self.model.release().is_some() && !self.model.has_extra();
         if has_lost_field && let Some(extra) = before.chosen_extra() {
             let is_shown = self.output.contains(&format!("config.extra = {extra}"));
@@ -110,6 +118,7 @@ impl User {
             Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => {
                 usize::MAX
             }
+            // The fix for a release that was just rolled back may pass the limit.
             Command::Install if is_fix => MAX_OLD_WORKER_SETS + 1,
             Command::Install
             | Command::ChangeSchema
@@ -134,6 +143,7 @@ impl User {
         let has_database = self.gateway.setup.store != Store::DbLess;
         match command {
             Command::Install => self.install(before.new_release(None), &[], SUCCESS),
+            // The new schema would drop the user's value, so kctl rejects the upgrade.
             Command::ChangeSchema if before.chosen_extra().is_some() => {
                 self.install(
                     before.new_release_with_other_schema(),
@@ -233,6 +243,7 @@ impl User {
         self.output += &(err + &out);
     }
 
+    /// Runs `kctl plugin ARGS` for all nodes, without a prompt.
     fn change_plugin(&mut self, args: &[&str], expected_code: i32) {
         let target: &[&str] = if self.gateway.setup.control == Control::Cluster {
             &["--all-nodes"]
@@ -312,6 +323,7 @@ impl User {
         clients
     }
 
+    /// Forces a throwing release onto all nodes, waits until `status` reports it, and undoes it.
     fn harm_and_undo(&mut self, release: Release) {
         self.install(release, &["--no-traffic-check"], SUCCESS);
         let _clients = Clients::start(self.gateway.proxies());

@@ -1,5 +1,8 @@
 //! `kctl doctor --local` on faults of a running Kong or its environment, and on faults that hide
 //! each other.
+//!
+//! In a finding, `can_fix` says that `--fix` repairs it, and `asks` that the repair needs `--yes`.
+//! Without that consent, `--fix` exits with the code for a usage error.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -146,6 +149,8 @@ fn a_rejected_reload_is_repeated_once_its_cause_is_gone() {
     for code in ["RELOAD_NOT_TAKEN", "NOT_READY", "RESTART_WOULD_FAIL"] {
         assert!(finding_codes(&report).contains(&code), "{code}: {report:#}");
     }
+
+    // With a working handler, a reload is all that is missing.
     fs::write(&file, handler("1.1.0", "")).unwrap();
     expect_first_finding(&node, "RELOAD_NOT_TAKEN");
     assert_fix_heals(&node, &[]);
@@ -215,6 +220,8 @@ fn a_plugin_in_the_declarative_file_is_listed_again() {
     let finding = expect_first_finding(&node, "IN_USE_NOT_ENABLED");
     assert_eq!(finding["subject"], "foo", "{finding:#}");
     assert_eq!(finding["can_fix"], true, "{finding:#}");
+
+    // With Kong stopped, the doctor finds the use in the file.
     node.stop();
     let finding = expect_first_finding(&node, "IN_USE_NOT_ENABLED");
     assert!(
@@ -281,6 +288,7 @@ fn a_full_disk_is_reported_before_its_consequences() {
 
 #[test]
 fn mistakes_that_hide_each_other_are_repaired_in_one_run() {
+    // The faulty lines of kong.conf, and the consent that their repair needs.
     for (lines, args) in [
         ("plugin = bundled,foo\nlog_levl = notice", &[][..]),
         ("plugins = \"bundled,foo\"\nlog_levl = notice", &[]),
@@ -414,6 +422,7 @@ fn the_admin_token_is_sent_to_the_admin_api() {
         "{report:#}"
     );
 
+    // The token file does not exist yet.
     let token = node.path("token");
     let (_, report) = doctor(&node, &["--admin-token-file", token.to_str().unwrap()]);
     assert!(

@@ -9,9 +9,13 @@ use crate::fixtures::exit_code;
 use crate::fixtures::node::{Node, SCHEMA};
 use crate::fixtures::output::assert_contains;
 
-const OLD_HANDLER: &str = "local Base = require \"kong.plugins.base_plugin\"\nlocal H = Base:extend()\nH.PRIORITY = 10\nH.VERSION = \
-                     \"1.0.0\"\nfunction H:new() H.super.new(self, \"foo\") end\nfunction H:access(conf) H.super.access(self) \
-                     end\nreturn H\n";
+const OLD_HANDLER: &str = "local Base = require \"kong.plugins.base_plugin\"\n\
+    local H = Base:extend()\n\
+    H.PRIORITY = 10\n\
+    H.VERSION = \"1.0.0\"\n\
+    function H:new() H.super.new(self, \"foo\") end\n\
+    function H:access(conf) H.super.access(self) end\n\
+    return H\n";
 const OLD_SCHEMA: &str = "return { fields = { value = { type = \"string\" } } }\n";
 
 /// Installs a plugin where Lua finds it, in the form that all versions before 3.0 accept.
@@ -179,6 +183,7 @@ fn unsupported_versions_are_reported_and_not_changed() {
         ("kong-0.4.2", "KONG_VERSION_UNSUPPORTED"),
         ("kong-7.0.0", "KONG_VERSION_UNKNOWN"),
     ] {
+        // The stand-in takes its version from the name of its executable.
         let bin = node.path(name);
         symlink(fs::canonicalize(&node.bin).unwrap(), &bin).unwrap();
         for fix in [&[][..], &["--fix", "--yes"]] {

@@ -2,6 +2,9 @@
 //!
 //! systemd ends a session or a unit by killing all processes of its control group, so the server
 //! must move to Kong's group. These tests create control groups and kill them in the same way.
+//!
+//! A *keeper* process restarts the server. The test plugin *guards* a route by checking a key, so
+//! `probe_statuses` equals `EXPECTED_STATUSES` only while its server runs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -93,6 +96,7 @@ impl Unit {
             .ok();
     }
 
+    /// Kills all processes of the unit, as systemd would.
     fn stop(&self) {
         until("an empty unit", || {
             let pids = self.pids();
@@ -168,7 +172,8 @@ fn the_server_outlives_the_login_of_a_local_command() {
     machine.install_and_guard("");
     machine.assert_outlives_login();
 
-    // While Kong is down, a command such as `kong migrations` runs the query in the login.
+    // While Kong is down, a command such as `kong migrations` asks the keeper for the plugin's
+    // schema. That happens in the login, and must not tie the server to it.
     stop_kong(&machine.kong.node);
     machine.kong_unit.stop();
     let keeper = files(&machine.kong.directory())

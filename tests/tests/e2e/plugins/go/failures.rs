@@ -1,5 +1,8 @@
 //! Failures of plugins in Go: releases that do not start or that panic, killed servers and keepers
 //! (the processes that restart servers), and deleted files.
+//!
+//! The test plugin *guards* a route by checking a key. `wrong_statuses_during` sends requests with
+//! and without that key, and returns the nodes that answered one wrongly.
 
 use std::fs;
 
@@ -69,6 +72,16 @@ fn a_release_that_panics_reaches_one_node_and_is_rolled_back() {
     }
 }
 
+fn has_server_log_open(pid: u32) -> bool {
+    let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return false;
+    };
+    descriptors
+        .flatten()
+        .filter_map(|descriptor| descriptor.path().read_link().ok())
+        .any(|path| path.ends_with("output.log"))
+}
+
 #[test]
 fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
     let Some((cluster, nodes)) = start_guarded_cluster(1, NEWEST_KONG) else {
@@ -86,15 +99,7 @@ fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
 
         // The keeper opens the log once it has found the server.
         until("the takeover", || {
-            let mut open_files =
-                fs::read_dir(format!("/proc/{}/fd", wait_for_single_server(node).keeper))
-                    .ok()?
-                    .flatten();
-            open_files.find(|file| {
-                file.path()
-                    .read_link()
-                    .is_ok_and(|path| path.ends_with("output.log"))
-            })
+            has_server_log_open(wait_for_single_server(node).keeper).then_some(())
         });
     });
     assert_eq!(affected_nodes, [].into());
@@ -114,7 +119,7 @@ fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
     });
     assert_eq!(affected_nodes, [].into());
 
-    // Nor does the keeper, to restart it.
+    // The keeper restarts the server without the agent too.
     kill(&server.into());
     until("another server", || {
         (wait_for_single_server(node).server != server).then_some(())
@@ -193,8 +198,8 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
         (size(log.clone()) < 1 << 20 && size(log.with_extension("log.1")) == 1 << 20).then_some(())
     });
 
-    // The server survives the loss of the links in the link directory. When the unused `gen/0`
-    // disappears, the agent has cleaned up since.
+    // The server survives the loss of the links to its release below `gen`. The empty `gen/0` is a
+    // marker: once the agent has deleted it, a cleanup has run.
     let pids = wait_for_single_server(node);
     for link in &files(&lua_dir(node).join("gen")) {
         fs::remove_file(link).unwrap();

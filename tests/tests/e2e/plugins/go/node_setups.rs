@@ -1,5 +1,8 @@
 //! Plugins in Go on other kinds of nodes: with a plugin server that was set up by hand, in a
 //! container, and without a cluster.
+//!
+//! The test plugin *guards* a route by checking a key. `wrong_statuses_during` sends requests with
+//! and without that key, and returns the nodes that answered one wrongly.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -132,6 +135,7 @@ fn a_failed_takeover_restores_the_server_that_kong_ran() {
         ("3.0.0", Mode::Panic),
         ("4.0.0", Mode::PanicSome),
     ] {
+        // The requests only trigger the panics, so wrong answers are expected.
         wrong_statuses_during(&nodes, || {
             install_with_replace(&cluster, version, mode).fails_with("PLUGIN_SERVER_DOWN")
         });
@@ -194,6 +198,7 @@ fn a_pod_runs_the_plugin_from_its_first_request_also_with_fallback_files() {
     assert!(!environment.contains("hidden"), "{environment}");
     assert!(!environment.contains("KCTL_"), "{environment}");
 
+    // Clients notice no upgrade, and the server ends with its container.
     let affected_nodes = wrong_statuses_during(std::slice::from_ref(&pod.node), || {
         drop(install(&cluster, "1.1.0", Mode::Good).ok())
     });

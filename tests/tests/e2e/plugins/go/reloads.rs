@@ -3,6 +3,9 @@
 //!
 //! Kong refers to a plugin's configurations by number, and a reload can change the numbers. On a
 //! shared server, old workers would overwrite the configurations of new ones.
+//!
+//! The test plugin *guards* the route `/r`: it answers 401 without the right key. The tests cause
+//! reloads by installing an unrelated Lua plugin, `hello`.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -83,7 +86,7 @@ fn assert_reload_gets_new_server(node: &Value, dir: &Path, reload: impl FnOnce()
 }
 
 /// As [`start_guarded_cluster`], without a cluster.
-fn start_guarded_lone_kong() -> Option<LocalKong> {
+fn start_guarded_local_kong() -> Option<LocalKong> {
     let kong = go::can_build().then(LocalKong::start)?;
     kong.install(&go::build(kong.temp(), "1.0.0", Mode::Good))
         .ok();
@@ -124,22 +127,17 @@ fn every_kind_of_reload_gets_its_own_server() {
         wait_for_exit(&assert_reload_gets_new_server(node, lua_dir(node), reload))
     };
 
-    assert_replaces_server(&|| {
-        drop(
+    // An install and an upgrade of another plugin.
+    for version in ["1.0.0", "2.0.0"] {
+        assert_replaces_server(&|| {
             cluster
-                .install(&plugins::working(root, "hello", "1.0.0"))
-                .ok(),
-        )
-    });
-    assert_replaces_server(&|| {
-        drop(
-            cluster
-                .install(&plugins::working(root, "hello", "2.0.0"))
-                .ok(),
-        )
-    });
-    // A scratch Kong has no database, so this release fails only after the reload, and is rolled
-    // back.
+                .install(&plugins::working(root, "hello", version))
+                .ok();
+        });
+    }
+
+    // The Kong of a preflight has no database, so this release fails only after the reload, and is
+    // rolled back.
     let code = "function Handler:init_worker() assert(kong.configuration.database == 'off') end";
     let broken = plugins::with_code(root, "hello", "3.0.0", code);
     assert_replaces_server(&|| {
@@ -189,6 +187,7 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
         (Value::from(server), pending)
     });
 
+    // End the requests out of order. Each server exits only after its own.
     for (server, pending) in [middle, oldest, newest] {
         assert_eq!(state(&server), State::Running);
         assert_eq!(pending.finish(), 401);
@@ -199,7 +198,7 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
 
 #[test]
 fn a_later_local_command_ends_the_server_of_old_workers() {
-    let Some(kong) = start_guarded_lone_kong() else {
+    let Some(kong) = start_guarded_local_kong() else {
         return;
     };
     let former_server = assert_reload_gets_new_server(&kong.node, &kong.directory(), || {
@@ -215,7 +214,7 @@ fn a_later_local_command_ends_the_server_of_old_workers() {
 
 #[test]
 fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
-    let Some(kong) = start_guarded_lone_kong() else {
+    let Some(kong) = start_guarded_local_kong() else {
         return;
     };
     let install_hello = |version| kong.install(&plugins::working(kong.temp(), "hello", version));

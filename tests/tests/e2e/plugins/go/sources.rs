@@ -1,5 +1,7 @@
 //! Executables as the source of a plugin: which ones kctl accepts, and how the cluster signs,
 //! stores and transfers them.
+//!
+//! A plugin in Go prints its name, version and schema when it is run with `-dump`.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -78,6 +80,8 @@ fn go_sources_and_executables_of_another_architecture_are_rejected() {
         "node {} needs an executable for",
         str_field(node, "id")
     ));
+
+    // An executable that can run must agree with the saved dump.
     fs::copy(&native_executable, sources.join(NAME)).unwrap();
     cluster
         .install(&sources)
@@ -100,6 +104,8 @@ fn a_signed_release_is_the_same_after_a_pull_and_a_backup() {
     let [key, pulled_file, backup] =
         ["key", "pulled.tar.gz", "backup"].map(|name| cluster.temp().join(name));
     let program = go::build(cluster.temp(), "1.0.0", Mode::Good);
+
+    // The group accepts only signed releases.
     cluster
         .kctl(&["plugin", "keygen", "--file", path(&key)])
         .ok();
@@ -124,6 +130,7 @@ fn a_signed_release_is_the_same_after_a_pull_and_a_backup() {
         .ok();
     cluster.install(&program).ok();
 
+    // The pulled file equals the installed release, and a newer build does not.
     cluster
         .kctl(&["plugin", "pull", NAME, "--file", path(&pulled_file)])
         .ok();
@@ -197,6 +204,7 @@ fn members_and_agents_do_not_hold_an_executable_in_memory() {
         .kctl(&["cluster", "backup", path(&cluster.temp().join("backup"))])
         .ok();
 
+    // No process has grown by even a quarter of the executable's size.
     let growth_mib: Vec<u64> = pids
         .iter()
         .zip(before)

@@ -14,6 +14,7 @@ use kctl_tests::{plugins, until};
 use super::{run, run_json, write};
 
 const HANDLER: &str = "return { PRIORITY = 800, VERSION = '1.0.0' }";
+/// Replaces the word `FIELDS` in the schemas below.
 const FIELDS: &str = "fields = { { config = { type = 'record', fields = {} } } }";
 
 /// Writes the plugin `my-x` and packs it as `x-edge`. Returns `PATH: TEXT` for each packed file.
@@ -263,8 +264,10 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     // Each instance appends its name to the header `x-order`.
     for version in ["1.0.0", "2.0.0"] {
         let handler = format!(
-            "local PLUGIN_NAME = 'x'\nlocal Handler = {{ PRIORITY = 801, VERSION = '{version}' }}
-             function Handler:header_filter() require('kong.plugins.x.mark')(PLUGIN_NAME) end\nreturn Handler"
+            "local PLUGIN_NAME = 'x'\n\
+             local Handler = {{ PRIORITY = 801, VERSION = '{version}' }}
+             function Handler:header_filter() require('kong.plugins.x.mark')(PLUGIN_NAME) end\n\
+             return Handler"
         );
         let root = plugins::working(cluster.temp(), "x", version);
         write(&root, "kong/plugins/x/handler.lua", &handler);
@@ -276,7 +279,8 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
         write(
             &root,
             "acme/mark.lua",
-            "return function(name) local shared = kong.ctx.shared shared.order = (shared.order or '') .. name .. ';'
+            "return function(name) local shared = kong.ctx.shared shared.order = (shared.order \
+             or '') .. name .. ';'
              kong.response.set_header('x-order', shared.order) end",
         );
     }

@@ -1,4 +1,7 @@
 //! Installs by name on a cluster, and what happens when the server has newer rocks later.
+//!
+//! The LuaRocks server is the folder `server`. The usual test plugin, `guard`, needs the library
+//! `middle`, which needs `bottom`.
 
 use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header, request};
 use kctl_tests::rocks::TestRock;
@@ -50,6 +53,7 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
         "{first:?}"
     );
 
+    // Use the plugin on a route, so that its header shows the versions that run.
     for (path, body) in [
         (
             "services",
@@ -93,7 +97,10 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
         ],
     );
 
-    let file = "_format_version: '3.0'\n_kctl: {plugins: [{name: audit, version: '1.0'}]}\nplugins: [{name: audit}]\n";
+    // `apply` finds a plugin without a source only if it is given a server.
+    let file = "_format_version: '3.0'\n\
+        _kctl: {plugins: [{name: audit, version: '1.0'}]}\n\
+        plugins: [{name: audit}]\n";
     std::fs::write(cluster.temp().join("kong.yaml"), file).unwrap();
     assert_fails_with(
         &kctl(&cluster, "apply -f kong.yaml --yes"),
@@ -135,6 +142,7 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     assert!(output.stdout.contains("edge 1.1.0 is loaded"), "{output:?}");
     assert!(output.stderr.contains("priority   950"), "{output:?}");
 
+    // A server that is gone makes `outdated` fail.
     std::fs::remove_dir_all(&server).unwrap();
     assert_fails_with(
         &kctl(&cluster, "plugin outdated"),
@@ -174,6 +182,7 @@ fn a_bundle_installs_its_plugins_together_and_an_upgrade_keeps_their_nodes() {
     assert_eq!(module_count("audit"), 1);
     assert_eq!(module_count("guard"), 2);
 
+    // The upgrade reaches only the node that had the plugin.
     TestRock::plugin("audit", "1.1-1", &["kong-plugin-guard >= 1"], None).publish(&server);
     kctl(&cluster, "plugin upgrade audit").ok();
     assert_eq!(cluster.json(&["plugin", "get", "audit"])["version"], "1.1");

@@ -1,4 +1,8 @@
 //! Which dependencies a release gets, and how kctl explains that no choice of versions fits.
+//!
+//! A [`Home`] is a working directory whose rocks server is the folder `server`. Its
+//! `packed_versions` runs `kctl plugin pack`, and returns `PLUGIN_VERSION, MODULE VERSION, …`. The
+//! usual test plugin, `guard`, needs the library `middle`, which needs `bottom`.
 
 use kctl_package::rock::write_source_rock;
 use kctl_tests::rocks::{TestRock, publish, write_files};
@@ -86,6 +90,7 @@ fn a_dependency_that_cannot_be_packed_is_named() {
         library_with_file("two", "json.lua"),
     ]);
 
+    // Each version of the plugin has another unusable dependency.
     for (version, expected_parts) in [
         (
             1,
@@ -175,7 +180,8 @@ fn the_rockspec_of_the_server_overrides_those_in_the_sources() {
     );
 
     // This rockspec lists no modules, but names the directory that has them.
-    let rockspec = "rockspec_format = '3.0' package = 'bottom' version = '0.3-1' source = { url = 'x', dir = 'all/bottom' }";
+    let rockspec = "rockspec_format = '3.0' package = 'bottom' version = '0.3-1' source = { url \
+        = 'x', dir = 'all/bottom' }";
     let files = [
         ("bottom-0.3-1.rockspec", rockspec),
         ("all/bottom/src/bottom.lua", "return \"0.3-1\""),
@@ -205,8 +211,10 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
         publish(&home.path("server"), "odd-1-1.src.rock", &rock);
     };
 
+    // Both Lua files are packed, and kctl names the data file that it leaves out.
     publish_with_build(
-        "type = 'none', copy_directories = { 'lua' }, install = { lua = { 'a.lua', ['odd.d'] = 'd.json' } }",
+        "type = 'none', copy_directories = { 'lua' }, \
+         install = { lua = { 'a.lua', ['odd.d'] = 'd.json' } }",
     );
     assert_eq!(home.packed_versions("kong-plugin-guard"), "1, a a, b b");
     assert_contains(
@@ -214,6 +222,7 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
         "left out   d.json of odd 1-1",
     );
 
+    // Patches need a real build.
     publish_with_build(
         "type = 'builtin', modules = { a = 'a.lua' }, patches = { ['fix.diff'] = '' }",
     );

@@ -5,6 +5,10 @@
 //! down.
 //!
 //! `server.fail(suffix, response)` sends `response` for every path that ends with `suffix`.
+//!
+//! A [`Home`] is a working directory whose rocks server is the folder `server`. Its
+//! `packed_versions` runs `kctl plugin pack`, and returns `PLUGIN_VERSION, MODULE VERSION, …`. The
+//! usual test plugin, `guard`, needs the library `middle`, which needs `bottom`.
 
 use kctl_tests::rocks::{TestRock, WebServer};
 
@@ -76,6 +80,7 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
     // This also fills the cache.
     assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
 
+    // Each failure ends the command, whether it hits every path, the plugin or a library.
     for failure in [outage_responses(), unusable_responses()].concat() {
         private.fail("", &failure);
         assert_fails_with(
@@ -96,6 +101,7 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
         }
     }
 
+    // The other commands behave the same.
     private.fail("", &http_response(404, "\r\n"));
     for verb in ["lint", "bundle", "search", "versions"] {
         assert_fails_with(

@@ -1,5 +1,9 @@
 //! Lock files, which pin each rock to a checksum, and bundles, which hold locked rocks for offline
 //! use. Also rockspecs whose sources kctl must fetch from an archive or from git.
+//!
+//! A [`Home`] is a working directory whose rocks server is the folder `server`. Its
+//! `packed_versions` runs `kctl plugin pack`, and returns `PLUGIN_VERSION, MODULE VERSION, …`. The
+//! usual test plugin, `guard`, needs the library `middle`, which needs `bottom`.
 
 use kctl_package::rock::{md5, write_source_rock};
 use kctl_shared::digest::Digest;
@@ -196,6 +200,8 @@ fn a_lock_keeps_the_commit_of_a_tag_and_a_bundle_needs_no_server() {
     if !home.has_program("git") || !home.has_program("luarocks") {
         return;
     }
+
+    // The library `bottom` comes from the tag `v1` of a git repository.
     let commit = |version: &str| {
         write_files(
             &home.path("bottom"),
@@ -234,6 +240,7 @@ fn a_lock_keeps_the_commit_of_a_tag_and_a_bundle_needs_no_server() {
         "1.0.0, bottom moved, middle 2.1-1"
     );
 
+    // Bundles of one lock are reproducible.
     for file in ["a.tar", "b.tar", "c.tar.gz"] {
         home.kctl_plugin(&format!(
             "bundle kong-plugin-guard 1.0.0 --lock my.lock --file {file}"

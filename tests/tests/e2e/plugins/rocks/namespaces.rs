@@ -1,4 +1,7 @@
 //! LuaRocks namespaces: `USER/ROCK` names the rock below `manifests/USER` of a server.
+//!
+//! A [`Home`] is a working directory whose rocks server is the folder `server`. Its
+//! `packed_versions` runs `kctl plugin pack`, and returns `PLUGIN_VERSION, MODULE VERSION, …`.
 
 use kctl_tests::rocks::{TestRock, WebServer};
 

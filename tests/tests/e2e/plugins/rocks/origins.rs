@@ -66,7 +66,8 @@ fn every_upgrade_keeps_the_servers_of_the_plugin_and_of_its_libraries() {
     publish("libraries", TestRock::library("bottom", "1-1", &[]));
     kctl(
         &cluster,
-        "plugin install kong-plugin-guard --all-nodes --rocks-server private --rocks-server libraries",
+        "plugin install kong-plugin-guard --all-nodes --rocks-server private --rocks-server \
+         libraries",
     )
     .ok();
     assert_versions("1-1", "1-1");
@@ -98,7 +99,8 @@ fn every_upgrade_keeps_the_servers_of_the_plugin_and_of_its_libraries() {
     for (version, source) in [("4", ""), ("5", ", source: kong-plugin-guard")] {
         publish("private", guard(&format!("{version}-1")));
         let file = format!(
-            "_format_version: '3.0'\n_kctl: {{plugins: [{{name: guard, version: '{version}'{source}}}]}}\n"
+            "_format_version: '3.0'\n\
+             _kctl: {{plugins: [{{name: guard, version: '{version}'{source}}}]}}\n"
         );
         std::fs::write(cluster.temp().join("kong.yaml"), file).unwrap();
         run("apply -f kong.yaml --yes").ok();
@@ -131,6 +133,8 @@ fn a_plugin_from_a_path_keeps_its_libraries_and_is_not_found_on_the_public_serve
             &[guard.files.clone(), vec![guard.rockspec()]].concat(),
         );
     };
+
+    // The public server has impostors of the plugin and its library, with the version 99.
     TestRock::library("middle", "1-1", &[]).publish(&path("libraries"));
     TestRock::library("other", "1-1", &[]).publish(&path("private"));
     TestRock::library("middle", "99-1", &[]).publish(&path("public"));

@@ -1,4 +1,8 @@
 //! Kinds of servers, their credentials and their cache; `search`, `versions` and `push`.
+//!
+//! A [`Home`] is a working directory whose rocks server is the folder `server`. Its
+//! `packed_versions` runs `kctl plugin pack`, and returns `PLUGIN_VERSION, MODULE VERSION, …`. The
+//! usual test plugin, `guard`, needs the library `middle`, which needs `bottom`.
 
 use kctl_tests::rocks::{TestRock, WebServer};
 
@@ -117,6 +121,7 @@ fn kctl_and_luarocks_read_each_others_servers() {
 #[test]
 fn a_password_goes_only_to_its_server() {
     let home = Home::with_rocks(&guard_with_libraries());
+    // The header holds `me:secret` in Base64.
     let private = WebServer::start(&home.path("server"), Some("Basic bWU6c2VjcmV0"));
     let store = WebServer::start(&home.path("store"), None);
 
@@ -136,6 +141,8 @@ fn a_password_goes_only_to_its_server() {
         &home.kctl_plugin("pack kong-plugin-guard"),
         &["answers 401", "[rocks.credentials]"],
     );
+
+    // A password in the URL is rejected, and not printed.
     let in_url = home.kctl_plugin(&format!(
         "search x --rocks-server {}",
         private.url.replace("//", "//me:secret@")
@@ -205,6 +212,7 @@ fn the_first_server_with_a_rock_decides_its_version_and_later_ones_are_mirrors()
         &["DOWNLOAD_FAILED", "127.0.0.1:1"],
     );
 
+    // If the file is missing, the mirror supplies the same version.
     std::fs::remove_file(home.path("server/kong-plugin-guard-1.0.0-1.src.rock")).unwrap();
     assert_eq!(home.packed_versions("kong-plugin-guard"), "1.0.0");
     std::fs::write(home.path("server/manifest-5.1.json"), "<html>").unwrap();

@@ -80,6 +80,7 @@ proptest! {
                 prop_assert!(is_solution(&root, &catalog, &solution.versions));
                 prop_assert!(solution.versions.keys().eq(solution.needed[0].keys()));
             }
+            // The catalog is complete, so the solver has nothing to fetch.
             Ok(Step::Fetch(need)) => prop_assert!(false, "{need}"),
             Err(NoSolution { fault, needed_rocks }) => {
                 prop_assert!(!needed_rocks.is_empty(), "{fault}");

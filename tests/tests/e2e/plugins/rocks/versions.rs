@@ -108,7 +108,10 @@ fn versions_compare_as_in_the_real_luarocks() {
         let expected = ask_luarocks(lua, &pairs).unwrap();
         prop_assert_eq!(expected.len(), pairs.len());
         for ((a, b), expected) in pairs.iter().zip(expected) {
-            let actual = OPERATORS.map(|operator| u8::from(satisfies(a, &format!("{operator} {b}"))).to_string());
+            let actual = OPERATORS.map(|operator| {
+                let is_satisfied = satisfies(a, &format!("{operator} {b}"));
+                if is_satisfied { "1" } else { "0" }
+            });
             prop_assert_eq!(actual.concat(), expected, "{} and {}", a, b);
 
             // The total order only breaks ties.

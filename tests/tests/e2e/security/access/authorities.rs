@@ -88,7 +88,8 @@ fn is_healthy(
 
 #[test]
 fn names_keys_and_constraints_of_other_tools_work() {
-    let constrained = "-addext nameConstraints=critical,permitted;DNS:example.com,permitted;IP:127.0.0.0/255.0.0.0";
+    let constrained = "-addext nameConstraints=critical,\
+        permitted;DNS:example.com,permitted;IP:127.0.0.0/255.0.0.0";
     for (key, options) in [
         (GENERATE_RSA_KEY, ""),
         (GENERATE_EC_KEY, constrained),

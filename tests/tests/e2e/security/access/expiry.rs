@@ -78,10 +78,10 @@ fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     };
 
     // On day 30 the certificates have expired. The registered nodes renew theirs all the same.
-    let processes = start_members(30);
+    let members = start_members(30);
     let agents = [0, 1, 2].map(|n| start_agent(30, n));
     let source = plugins::working(cluster.temp(), "later", "1.0.0");
-    for member in &processes {
+    for member in &members {
         member.wait_for_log("member is up");
     }
 
@@ -97,13 +97,13 @@ fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     );
 
     agents[2].wait_for_log("CERTIFICATE_REVOKED");
-    drop(processes);
+    drop(members);
     drop(agents);
 
     // The renewed certificates ended on day 37. Day 128 is too late, unless the limit is raised.
-    let processes = start_members(128);
+    let members = start_members(128);
     start_agent(128, 0).wait_for_log("CERTIFICATE_EXPIRED");
-    drop(processes);
+    drop(members);
     for id in 1..=3 {
         let config = cluster.member_config(id);
         fs::write(
@@ -121,14 +121,14 @@ fn the_end_of_the_authority_and_of_a_login_is_announced() {
     let workstation = Workstation::default();
     write_authority(&workstation, "ca", GENERATE_EC_KEY, "");
     let member = write_member_config(&workstation, 1, "ca");
-    let processes = Daemon::member(&member.path);
+    let member_process = Daemon::member(&member.path);
     workstation.login(&member);
     workstation.kctl(&["doctor"]).ok();
 
     // The authority lasts 100 days, a login 90.
-    drop(processes);
-    let processes = Daemon::start(kctl_days_ahead(80), "control-plane", &member.path);
-    processes.wait_for_log("member is up");
+    drop(member_process);
+    let member_process = Daemon::start(kctl_days_ahead(80), "control-plane", &member.path);
+    member_process.wait_for_log("member is up");
     for verb in ["status", "doctor"] {
         let output = workstation.run(kctl_days_ahead(80), &[verb]);
         assert!(output.stdout.contains("AUTHORITY_EXPIRING"), "{output:?}");

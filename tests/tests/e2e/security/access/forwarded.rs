@@ -1,7 +1,7 @@
 //! A follower forwards requests to the leader, together with the caller's identity. So a client or
 //! an agent needs to reach only one member.
 
-use kctl_net::tls::{CERTIFICATE_LIFETIME, Token};
+use kctl_net::tls::Token;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusRequest;
@@ -9,16 +9,16 @@ use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::{Daemon, Workstation};
 use kctl_tests::extra_nodes::new_node;
-use kctl_tests::network_cluster::{MEMBERS, NODES, NetworkCluster, WORKSTATION};
+use kctl_tests::network_cluster::{Encryption, MEMBERS, NODES, NetworkCluster, WORKSTATION};
 use kctl_tests::relay::Relay;
 use kctl_tests::web::block_on;
 use kctl_tests::{plugins, until};
 
-use super::{TIMEOUTS, cluster_authority, create_token, make_dialer};
+use super::{TIMEOUTS, create_token, dialer_as};
 
 #[test]
 fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
-    let Some(net) = NetworkCluster::start(true) else {
+    let Some(net) = NetworkCluster::start(Encryption::On) else {
         return;
     };
     until("all members to vote", || {
@@ -43,6 +43,7 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
         }
     }
 
+    // Log in at the follower, then install and remove a plugin through it.
     let url = format!("https://{}:7101", net.hosts.address(follower));
     net.kctl(&[
         "auth",
@@ -70,6 +71,7 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     .ok();
     kctl(&["operation", "status", removal.trim(), "-w"]).ok();
 
+    // Every node took part, and the leader applied the user's identity and role.
     assert_eq!(NODES.map(|n| net.sighup_count(n)), [2; 3]);
     assert!(
         kctl(&["audit", "--plugin", "remote"])
@@ -127,12 +129,7 @@ fn only_members_may_forward_a_request() {
     let url = cluster.leader()["grpc"].as_str().unwrap().to_owned();
     // Sends a request that claims to be forwarded, and returns its error.
     let send_as_forwarded = |subject| {
-        let dialer = make_dialer(
-            &cluster,
-            &cluster_authority(&cluster),
-            subject,
-            CERTIFICATE_LIFETIME,
-        );
+        let dialer = dialer_as(&cluster, subject);
         let mut request = tonic::Request::new(StatusRequest {});
 
         // `null` in Base64: a caller without a certificate.

@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use kctl_control_plane::access::table::TABLE;
-use kctl_net::tls::CERTIFICATE_LIFETIME;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{ConfigWork, Grant};
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
@@ -18,7 +17,7 @@ use serde_json::json;
 use tonic::codegen::Body as _;
 
 use super::machines::grpc_url;
-use super::{Caller, EMPTY_MESSAGE, TIMEOUTS, cluster_authority, create_token, make_dialer, send};
+use super::{Caller, EMPTY_MESSAGE, TIMEOUTS, create_token, dialer_as, send};
 use crate::fixtures::exit_code;
 use crate::fixtures::output::assert_contains;
 
@@ -86,15 +85,11 @@ fn a_node_fetches_only_the_configurations_of_its_own_group() {
         cluster.json(&["node", "list"]).get(1).cloned()
     });
 
-    // A grant is a position in the log, so a node could guess it. Try all that are possible.
+    // A node fetches configurations with its grant, the log position of the entry that lets it act.
+    // Another node could guess that, so try every position of this short log.
     let can_fetch_configs = |node: &str| {
         block_on(async {
-            let dialer = make_dialer(
-                &cluster,
-                &cluster_authority(&cluster),
-                Some(&format!("node/{node}")),
-                CERTIFICATE_LIFETIME,
-            );
+            let dialer = dialer_as(&cluster, Some(&format!("node/{node}")));
             let mut client = AgentServiceClient::new(
                 dialer.connect(&grpc_url(&cluster), TIMEOUTS).await.unwrap(),
             );
@@ -154,18 +149,13 @@ async fn response_text(caller: &Caller, url: &str, method: &str, message: &str) 
 
 #[test]
 fn no_method_or_route_shows_a_secret_to_another_caller() {
-    /// Sets field 2 to true: `with_secrets`, where a request has it.
+    /// A gRPC message that sets field 2 to true: `with_secrets`, where a request has it.
     const WITH_SECRETS: &str = "\0\0\0\0\x02\x10\x01";
     let (cluster, _agent) = start_with_secret();
     let caller = |name, role: Option<&[&str]>, subject| Caller {
         name,
         token: role.map(|role| create_token(&cluster, &[&["--role"], role].concat())),
-        dialer: make_dialer(
-            &cluster,
-            &cluster_authority(&cluster),
-            subject,
-            CERTIFICATE_LIFETIME,
-        ),
+        dialer: dialer_as(&cluster, subject),
         passes_rule: |_| false,
     };
     let member = cluster.members().remove(0);
@@ -205,6 +195,7 @@ fn no_method_or_route_shows_a_secret_to_another_caller() {
             .iter()
             .filter(|rule| !rule.endpoint.ends_with("/Logout") && rule.endpoint != "GET /events")
         {
+            // A route is written as `GET /path`, and a gRPC method has no space.
             let answers = match rule.endpoint.split_once(' ') {
                 Some((_, route)) => {
                     let route = route

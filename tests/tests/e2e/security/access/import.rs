@@ -67,6 +67,8 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
     let cluster = Cluster::start(1, 1);
     let curl = Curl::new(&cluster, &cluster.leader(), Some("operator"));
     let dir = cluster.temp();
+
+    // Imports a file, checks the release against `kctl plugin pack`, and returns it.
     let import_and_compare = |file: &Path| {
         let (status, release) = curl.import(
             file,
@@ -93,6 +95,7 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
         release["warnings"].to_string().contains(expected_text)
     };
 
+    // The member warns of what it cannot do: lint the plugin, and pack its dependencies.
     let release = import_and_compare(&write_tar_gz(dir, "repository", &sources(ROCKSPEC)));
     assert_eq!(release["version"], "2.0.0");
     assert!(has_warning(&release, "not linted"), "{release}");

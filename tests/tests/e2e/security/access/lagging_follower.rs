@@ -8,7 +8,7 @@ use std::fs;
 use std::process::Stdio;
 use std::time::Instant;
 
-use kctl_net::tls::{CERTIFICATE_LIFETIME, Token};
+use kctl_net::tls::Token;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
@@ -23,7 +23,7 @@ use kctl_tests::until;
 use kctl_tests::web::{block_on, status};
 use tokio::task::JoinSet;
 
-use super::{TIMEOUTS, cluster_authority, create_token, make_dialer};
+use super::{TIMEOUTS, anonymous_dialer, create_token};
 
 const CATCH_UPS_METRIC: &str = "kctl_raft_catch_ups_total";
 
@@ -88,12 +88,7 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
     let cluster = Cluster::start(3, 1);
     let follower = Follower::join(&cluster);
     let MemberFile { grpc, http, .. } = &follower.file;
-    let dialer = make_dialer(
-        &cluster,
-        &cluster_authority(&cluster),
-        None,
-        CERTIFICATE_LIFETIME,
-    );
+    let dialer = anonymous_dialer(&cluster);
     let create_viewer_token = || create_token(&cluster, &["--role", "viewer"]);
     let get = |token: &str| {
         block_on(status(
@@ -104,11 +99,13 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
         ))
     };
 
+    // A new token works for the REST API.
     assert_eq!(
         follower.request_with_delayed_token(&cluster, create_viewer_token, get),
         200
     );
 
+    // It works for a login.
     let log_in = |token: &str| {
         let mut login = cluster.command(&["auth", "login", grpc, "--token", token]);
         login
@@ -120,6 +117,7 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
         .request_with_delayed_token(&cluster, create_viewer_token, log_in)
         .ok();
 
+    // A new join token gets a starting pod its plugins.
     let create_join_token =
         || str_field(&cluster.json(&["node", "token", "create"]), "token").to_owned();
     let boot = |token: &str| {
@@ -156,12 +154,7 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
 fn unknown_tokens_cause_at_most_ten_catch_ups_a_second() {
     let cluster = Cluster::start(3, 1);
     let http = str_field(&cluster.follower(), "http").to_owned();
-    let dialer = make_dialer(
-        &cluster,
-        &cluster_authority(&cluster),
-        None,
-        CERTIFICATE_LIFETIME,
-    );
+    let dialer = anonymous_dialer(&cluster);
     let pin = create_token(&cluster, &["--role", "viewer"])
         .parse::<Token>()
         .unwrap()
@@ -189,6 +182,7 @@ fn unknown_tokens_cause_at_most_ten_catch_ups_a_second() {
         clients.join_all().await.concat()
     });
 
+    // The limit is one catch-up in 100 ms.
     let catch_ups = cluster.metric(&http, CATCH_UPS_METRIC).unwrap() - before;
     let limit = 1 + u64::try_from(started_at.elapsed().as_millis() / 100).unwrap();
     assert_eq!(answers, [401; 400]);

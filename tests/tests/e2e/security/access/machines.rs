@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kctl_net::network::{Tcp, dialer};
-use kctl_net::tls::{CERTIFICATE_LIFETIME, Keys, Material, new_key, request_certificate};
+use kctl_net::tls::{Keys, Material, new_key, request_certificate};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::CertifyRequest;
@@ -17,7 +17,7 @@ use kctl_tests::process::kill;
 use kctl_tests::until;
 use kctl_tests::web::block_on;
 
-use super::{Caller, TIMEOUTS, call, cluster_authority, make_dialer};
+use super::{Caller, TIMEOUTS, anonymous_dialer, call};
 use crate::fixtures::exit_code;
 
 pub fn grpc_url(cluster: &Cluster) -> String {
@@ -84,7 +84,7 @@ fn certificates_of_a_second_installation_and_of_a_decommissioned_node_are_revoke
         is_revoked(&cluster, &certificates).then_some(())
     });
 
-    // With an empty ledger, the machine looks like a new node.
+    // Without its ledger, the agent's state file, the machine looks like a new node.
     kill(&node["agent_pid"]);
     until("the agent to end", || {
         (cluster.node("kong-1")["agent_pid"] == 0).then_some(())
@@ -109,12 +109,7 @@ fn one_use_of_a_token_certifies_one_node() {
     let cluster = Cluster::start(1, 1);
     let token = create_join_token(&cluster);
     let (_, request) = new_key().unwrap();
-    let dialer = make_dialer(
-        &cluster,
-        &cluster_authority(&cluster),
-        None,
-        CERTIFICATE_LIFETIME,
-    );
+    let dialer = anonymous_dialer(&cluster);
     let request_certificate = |subject: &str, request: &[u8]| {
         let token = token.clone();
         let subject = subject.to_owned();
@@ -136,6 +131,8 @@ fn one_use_of_a_token_certifies_one_node() {
                 .map_err(|status| Fault::from_status(&status).0.code)
         })
     };
+
+    // An invalid request does not use the token up.
     assert_eq!(
         request_certificate("node/a", b"no request"),
         Err(Code::CERTIFICATE_INVALID)
@@ -170,6 +167,8 @@ fn retiring_the_authority_of_an_absent_node_needs_force_and_a_new_join_token() {
             Material::load(&cluster.dir.join("members/1/data/certificates")).unwrap()?;
         (certificates.trusted.matches("BEGIN").count() == 1).then_some(())
     });
+
+    // The absent node returns by using up a new join token.
     let _agent = start_with_token(&cluster, &absent_node);
     cluster.kctl(&["cluster", "ca", "rotate", "--retire"]).ok();
     let tokens = cluster.json(&["auth", "token", "list"]);

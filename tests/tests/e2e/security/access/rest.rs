@@ -59,6 +59,7 @@ impl<'a> Curl<'a> {
         KctlOutput::from(self.command(path, args).output().unwrap()).ok()
     }
 
+    /// Returns the status and the body. curl appends the three digits of the status to the body.
     fn request(&self, path: &str, args: &[&str]) -> (u16, Value) {
         let text = self.text(path, &[args, &["-w", "%{http_code}"]].concat());
         let (body, status) = text.split_at(text.len() - 3);
@@ -224,7 +225,12 @@ fn streams_carry_files_in_both_directions_and_end_with_their_error() {
     let digest = package.digest().to_string();
 
     // A request stream is a JSON array of messages.
-    let header = json!({ "plugin": "streamed", "version": "1.0.0", "digest": digest, "size": artifact.len() });
+    let header = json!({
+        "plugin": "streamed",
+        "version": "1.0.0",
+        "digest": digest,
+        "size": artifact.len(),
+    });
     let chunks = artifact
         .chunks(1000)
         .map(|chunk| json!({ "chunk": BASE64_STANDARD.encode(chunk) }));
@@ -294,6 +300,7 @@ fn rest_calls_have_the_access_rules_and_size_limits_of_their_grpc_methods() {
         (403, "ROLE_TOO_LOW".into())
     );
 
+    // An operator may call this method, but its handler requires more for a change of signers.
     let signers = json!({ "no_signers": true });
     assert_eq!(
         status_and_code(operator.post("GroupService/Set", &signers)),
@@ -301,6 +308,7 @@ fn rest_calls_have_the_access_rules_and_size_limits_of_their_grpc_methods() {
         "the handler decides"
     );
 
+    // Call every method as every kind of caller, and compare with the access table.
     let caller = |name, token: &Option<String>, subject, passes_rule| Caller {
         name,
         token: token.clone(),

@@ -40,13 +40,14 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
     let setting = write_keys(&file, "a");
     let mut members: [Option<Daemon>; 3] = Default::default();
     let mut restart = |id: usize| {
+        // A member's first process belongs to the cluster, and later ones to this test.
         match members[id - 1].take() {
             Some(process) => drop(process),
             None => stop(&cluster.members()[id - 1]["pid"]),
         }
-        members[id - 1]
-            .insert(Daemon::member(&cluster.member_config(id as u64)))
-            .wait_for_log("member is up");
+        let process = Daemon::member(&cluster.member_config(id as u64));
+        process.wait_for_log("member is up");
+        members[id - 1] = Some(process);
     };
     let wait_for_key_change = || {
         let logs = [1, 2, 3].map(|id| cluster.member_config(id).with_extension("log"));

@@ -5,7 +5,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
-use kctl_net::tls::CERTIFICATE_LIFETIME;
 use kctl_sandbox::dev::access::load_admin_credentials;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
@@ -16,7 +15,7 @@ use kctl_tests::web::{block_on, send_raw_request, status};
 use serde_json::Value;
 
 use super::machines::grpc_url;
-use super::{cluster_authority, create_token, make_dialer};
+use super::{anonymous_dialer, create_token};
 use crate::fixtures::exit_code;
 use crate::fixtures::output::assert_contains;
 
@@ -161,16 +160,22 @@ fn a_member_closes_its_data_directory_to_other_users() {
     });
 }
 
+/// The value of a cookie or an HTML attribute: the text after `start`, up to a `;` or a quote.
+fn value_after(text: &str, start: &str) -> String {
+    let rest = text.split(start).nth(1).unwrap();
+    rest.split([';', '"']).next().unwrap().to_owned()
+}
+
+/// The hidden field that a page's forms must send back.
+fn form_token(page: &str) -> String {
+    value_after(page, "name=\"form\" value=\"")
+}
+
 #[test]
 fn the_cookie_of_the_dashboard_is_no_token() {
     let cluster = Cluster::start(3, 1);
     let token = create_token(&cluster, &["--role", "admin"]);
-    let dialer = make_dialer(
-        &cluster,
-        &cluster_authority(&cluster),
-        None,
-        CERTIFICATE_LIFETIME,
-    );
+    let dialer = anonymous_dialer(&cluster);
     let follower = cluster.follower();
     let leader = cluster.leader();
     let send_request = |member: &serde_json::Value, path: &str, header: &str, form: &str| {
@@ -181,16 +186,6 @@ fn the_cookie_of_the_dashboard_is_no_token() {
             form,
         )
     };
-    let value_after = |text: &str, start: &str| {
-        text.split(start)
-            .nth(1)
-            .unwrap()
-            .split([';', '"'])
-            .next()
-            .unwrap()
-            .to_owned()
-    };
-    let form = |page: &str| value_after(page, "name=\"form\" value=\"");
 
     // Log in at a follower. Another cookie with non-ASCII text must not disturb that.
     let page = send_request(&follower, "/login", "Accept: */*", "");
@@ -198,7 +193,7 @@ fn the_cookie_of_the_dashboard_is_no_token() {
         "Cookie: greeting=grüß; kctl_visit={}",
         value_after(&page, "kctl_visit=")
     );
-    let login_form = format!("token={token}&form={}", form(&page));
+    let login_form = format!("token={token}&form={}", form_token(&page));
     let login = send_request(&follower, "/login", &visit_cookie, &login_form);
     let session = value_after(&login, "kctl_session=");
     let cookie = format!("Cookie: kctl_session={session}; greeting=grüß");
@@ -226,7 +221,9 @@ fn the_cookie_of_the_dashboard_is_no_token() {
     );
     assert_eq!(status("/", &format!("Cookie: kctl_session={token}")), "401");
 
-    let form = format!("form={}", form(&send_request(&leader, "/", &cookie, "")));
+    // The session can submit forms, until the logout ends it.
+    let overview = send_request(&leader, "/", &cookie, "");
+    let form = format!("form={}", form_token(&overview));
     let response = send_request(&follower, "/operations/none/pause", &cookie, &form);
     assert!(
         response.contains("OPERATION_NOT_FOUND"),

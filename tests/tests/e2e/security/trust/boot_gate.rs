@@ -1,7 +1,11 @@
-//! The boot gate, which runs as root before Kong starts and tests the plugin list.
+//! The boot gate (`node-agent sync --once`), which runs as root before Kong starts. It restores
+//! kctl's plugins in kong.conf, and tests them with Kong's own commands.
 //!
-//! No master runs yet, so the gate must find out as which user to run Kong's commands. It may
-//! keep Kong from starting only for a plugin that fails. `call by 0` marks a command run as root.
+//! No nginx master runs yet, so the gate must find out as which user to run those commands: from
+//! Kong's systemd unit, from its record of the last master, or by a guess. A gate that fails keeps
+//! Kong from starting, which only a broken plugin justifies.
+//!
+//! A [`Site`] is a cluster with one node as Kong's package sets it up. The tests need root.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -41,40 +45,50 @@ fn the_gate_tests_as_the_user_of_the_last_master_after_a_package_upgrade() {
     }
 }
 
+/// Runs the gate with a fake systemctl, whose unit starts Kong as Kong's user and with the variable
+/// `REGION=north`. `state` says whether the unit is enabled.
+fn run_gate_with_unit(site: &Site, state: &str) {
+    let unit = format!(
+        "Id=kong.service\n\
+         LoadState=loaded\n\
+         UnitFileState={state}\n\
+         Job=\n\
+         User={KONG_ACCOUNT}\n\
+         SupplementaryGroups={KEY_GROUP}\n\
+         AmbientCapabilities=cap_net_bind_service\n\
+         Environment=REGION=north\n\
+         ExecStart={{ argv[]=nginx -p {} ; }}",
+        site.kong.path("prefix").display()
+    );
+    let script = format!("#!/bin/sh\necho '{unit}'\n");
+    write_with_mode(&site.path("systemd/systemctl"), &script, 0o755);
+    let path = format!(
+        "{}:{}",
+        site.path("systemd").display(),
+        std::env::var("PATH").unwrap()
+    );
+
+    site.kong.clear_calls();
+    let output = run(site.kong.boot_gate().env("PATH", path));
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.stdout.starts_with('✔'), "{output:?}");
+}
+
 #[test]
 fn the_user_of_an_enabled_unit_overrides_that_of_the_last_master() {
     let Some(site) = stopped_site(Master::Root) else {
         return;
     };
 
-    // Runs the gate with a fake systemctl, whose unit starts Kong as Kong's user.
-    let calls_with_unit_state = |state: &str| {
-        let unit = format!(
-            "Id=kong.service\nLoadState=loaded\nUnitFileState={state}\nJob=\nUser={KONG_ACCOUNT}\nSupplementaryGroups={KEY_GROUP}\n\
-             AmbientCapabilities=cap_net_bind_service\nEnvironment=REGION=north\nExecStart={{ argv[]=nginx -p {} ; }}",
-            site.kong.path("prefix").display()
-        );
-        write_with_mode(
-            &site.path("systemd/systemctl"),
-            &format!("#!/bin/sh\necho '{unit}'\n"),
-            0o755,
-        );
-        let path = format!(
-            "{}:{}",
-            site.path("systemd").display(),
-            std::env::var("PATH").unwrap()
-        );
-        site.kong.clear_calls();
-        let output = run(site.kong.boot_gate().env("PATH", path));
-        assert_eq!(output.code, 0, "{output:?}");
-        assert!(output.stdout.starts_with('✔'), "{output:?}");
-        site.kong.calls()
-    };
-
-    let calls = calls_with_unit_state("enabled");
+    // Kong's commands get the variables and the user of the unit.
+    run_gate_with_unit(&site, "enabled");
+    let calls = site.kong.calls();
     assert!(calls.contains("north"), "{calls}");
-    assert!(!calls.contains("call by 0"), "{calls}");
-    assert!(calls_with_unit_state("disabled").contains("call by 0"));
+    assert!(!site.has_run_kong_as_root(), "{calls}");
+
+    // A disabled unit does not count, and the last master ran as root.
+    run_gate_with_unit(&site, "disabled");
+    assert!(site.has_run_kong_as_root());
 }
 
 #[test]
@@ -84,15 +98,19 @@ fn a_guessed_user_never_keeps_kong_down() {
     };
     forget_master(&site);
 
+    // The gate passes, but says that it could not test the plugins.
     let output = run(&mut site.kong.boot_gate());
     assert_eq!(output.code, 0, "{output:?}");
     assert!(!output.stdout.contains('✔'), "{output:?}");
     assert!(output.stderr.contains("guessed"), "{output:?}");
     assert!(output.stderr.contains("not tested"), "{output:?}");
+
+    // The doctor mentions the guess too, and does not blame kong.conf.
     let output = run(&mut site.doctor(&[]));
     assert!(output.stdout.contains("guessed"), "{output:?}");
     assert!(!output.stdout.contains("CONF_REFUSED"), "{output:?}");
-    assert!(!site.kong.calls().contains("call by 0"));
+    assert!(!site.has_run_kong_as_root());
+
     site.start_kong();
     site.assert_runs("1.0.0");
 }
@@ -141,6 +159,8 @@ fn the_gate_deletes_only_the_stale_sockets_of_the_prefix() {
     let Some(site) = stopped_site(Master::Root) else {
         return;
     };
+
+    // A listener that is dropped at once leaves a stale socket file.
     site.kong.run_as_kong("mkdir -p prefix/sockets");
     let stale_sockets =
         ["prefix/worker_events.sock", "prefix/sockets/old"].map(|name| site.path(name));
@@ -149,6 +169,7 @@ fn the_gate_deletes_only_the_stale_sockets_of_the_prefix() {
         UnixListener::bind(socket).unwrap();
     }
 
+    // This socket still has a listener, so it must stay.
     let _server = UnixListener::bind(site.path("prefix/python.socket")).unwrap();
     run(&mut site.kong.boot_gate()).ok();
     assert!(stale_sockets.iter().all(|socket| !socket.exists()));

@@ -1,4 +1,8 @@
 //! Root keeps its own files, and the programs that it runs, where no other user can change them.
+//!
+//! A [`Site`] is a cluster with one node as Kong's package sets it up: the agent runs as root, and
+//! Kong has a user of its own. The agent stores plugins in its Lua directory (`lua_dir`). For a
+//! plugin in Go, that directory also holds the server and its keeper, which root runs.
 
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
@@ -42,13 +46,15 @@ fn start_with_go_plugin(master: Master) -> Option<(Site, PathBuf)> {
         .ok();
     go::guard_route(&site.kong.node, go::NAME);
     go::wait_until_guarded(std::slice::from_ref(&site.kong.node));
-    let home = until("one server", || {
-        let mut homes = fs::read_dir(site.kong.path("lua_dir").join("run")).unwrap();
-        let first = homes.next()?;
-        homes.next().is_none().then_some(first)
+
+    // Each server has a directory below `run`, which contains its keeper.
+    let server_dir = until("one server", || {
+        let mut server_dirs = fs::read_dir(site.kong.path("lua_dir").join("run")).unwrap();
+        let first = server_dirs.next()?;
+        server_dirs.next().is_none().then_some(first)
     });
     site.kong.stop_agent();
-    Some((site, home.unwrap().path().join(KEEPER)))
+    Some((site, server_dir.unwrap().path().join(KEEPER)))
 }
 
 #[test]
@@ -81,11 +87,8 @@ fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
                 .then_some(())
         });
         site.install("2.0.0").ok();
-        assert!(
-            !fs::read_to_string(site.kong.path("conf"))
-                .unwrap()
-                .contains(former_dir.to_str().unwrap())
-        );
+        let conf = fs::read_to_string(site.kong.path("conf")).unwrap();
+        assert!(!conf.contains(former_dir.to_str().unwrap()));
         site.cluster
             .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--yes"])
             .ok();
@@ -123,7 +126,8 @@ fn an_outdated_keeper_is_replaced_while_its_server_keeps_running() {
 
     site.kong.start_agent();
     until("a new keeper", || {
-        Some(go::processes(&lua_dir, KEEPER)).filter(|pids| pids.len() == 1 && *pids != keepers)
+        let pids = go::processes(&lua_dir, KEEPER);
+        (pids.len() == 1 && pids != keepers).then_some(())
     });
     assert!(fs::read(&keeper).unwrap() == fs::read(kctl_binary()).unwrap());
     assert_eq!(go::probe_statuses(&site.kong.node), go::EXPECTED_STATUSES);
@@ -135,16 +139,18 @@ fn root_starts_no_local_directory_that_others_can_change() {
     if !can_switch_users() {
         return;
     }
-    let lone = LocalKong::start();
+    let local_kong = LocalKong::start();
     let list_in = |directory: &Path| {
-        run(lone
+        run(local_kong
             .command(&["plugin", "list"])
             .env("KCTL_LOCAL_DIR", directory))
     };
-    let home = lone.temp().join("home");
+
+    // `home` goes to another user after kctl has used a directory in it. All can write to `open`.
+    let home = local_kong.temp().join("home");
     list_in(&home.join("in-use")).ok();
     std::os::unix::fs::chown(&home, Some(kctl_tests::packaged::UNRELATED_UID), None).unwrap();
-    let writable_dir = lone.temp().join("open");
+    let writable_dir = local_kong.temp().join("open");
     fs::create_dir(&writable_dir).unwrap();
     fs::set_permissions(&writable_dir, Permissions::from_mode(0o777)).unwrap();
 

@@ -1,7 +1,9 @@
 //! The agent runs as root, but Kong's user owns Kong's executable and configuration. That user must
 //! not get root's files or variables through kctl, or make root run a program.
 //!
-//! Each run of `kong` logs `call by UID` and its environment, so `call by 0` is a run as root.
+//! A [`Site`] is a cluster with one such node; its tests are skipped without root. Its `kong` is a
+//! wrapper script that logs `call by UID` and its environment, and `site.kong.calls()` reads that
+//! log. So the log shows who ran Kong, and everything that Kong's user could have learned.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +17,7 @@ use super::{PLUGIN, ROOT_SECRET, Site, run};
 use crate::fixtures::output::assert_contains;
 
 const ROUTES: &str = "_format_version: '3.0'\nroutes:\n- {name: r, paths: [/r]}\n";
-/// Shell code that also logs the content of every file among a command's arguments.
+/// Shell code for the wrapper that also logs the content of every file among its arguments.
 const LOG_FILE_ARGUMENTS: &str =
     "for word; do [ ! -f \"$word\" ] || cat \"$word\" >>\"${0%/bin/*}/calls\"; done";
 
@@ -41,6 +43,7 @@ fn start_unprivileged(settings: impl FnOnce(&Site) -> Vec<(&'static str, String)
     Some(site)
 }
 
+/// Writes a declarative file, and returns the settings that make Kong use it.
 fn without_database(site: &Site) -> Vec<(&'static str, String)> {
     fs::write(site.path("etc/kong.yml"), ROUTES).unwrap();
     vec![
@@ -70,6 +73,8 @@ fn configure_plugin(site: &Site) {
         .ok();
 }
 
+/// The node's kong.conf names port 443 and a key that only one group can read. So Kong's commands
+/// need the master's capability and its group.
 #[test]
 fn commands_have_the_groups_and_capabilities_of_the_master() {
     let Some(site) = Site::start(Master::KongsUser) else {
@@ -91,16 +96,16 @@ fn root_never_runs_an_executable_of_kongs_user() {
     site.install("1.0.0").ok();
     run(&mut site.doctor(&[])).ok();
     assert!(site.kong.calls().contains("call by"));
-    assert!(!site.kong.calls().contains("call by 0"));
+    assert!(!site.has_run_kong_as_root());
 
-    // Nor when Kong is down and its prefix is not prepared.
+    // The same holds when Kong is down and its prefix is not prepared.
     site.kong.shut_down();
     site.kong.clear_calls();
     site.kong.run_as_kong("rm prefix/.kong_env");
     run(&mut site.kong.boot_gate()).ok();
     run(&mut site.doctor(&[]));
     assert!(site.kong.calls().contains("call by"));
-    assert!(!site.kong.calls().contains("call by 0"));
+    assert!(!site.has_run_kong_as_root());
 }
 
 #[test]
@@ -111,7 +116,8 @@ fn a_plugin_has_only_the_rights_of_the_master() {
 
     // The plugin logs the ids and capabilities of each process that loads it.
     let code = format!(
-        "local notes = io.open('{}', 'a') notes:write(io.open('/proc/self/status'):read('*a')) notes:close()",
+        "local notes = io.open('{}', 'a') notes:write(io.open('/proc/self/status'):read('*a')) \
+         notes:close()",
         site.path("calls").display()
     );
     site.cluster
@@ -123,6 +129,7 @@ fn a_plugin_has_only_the_rights_of_the_master() {
         ))
         .ok();
 
+    // Several processes loaded it, all with the same rights.
     let log = site.kong.calls();
     let count_distinct_values =
         |key: &str| BTreeSet::from_iter(log.lines().filter(|line| line.starts_with(key))).len();
@@ -137,6 +144,7 @@ fn a_plugin_has_only_the_rights_of_the_master() {
 
 #[test]
 fn kongs_commands_get_no_environment_variable_of_root() {
+    // kong.conf asks for a variable by name, which root's environment has below.
     let Some(mut site) = start_unprivileged(|_| vec![("nginx_main_env", "DEPLOY_TOKEN".into())])
     else {
         return;
@@ -150,6 +158,7 @@ fn kongs_commands_get_no_environment_variable_of_root() {
         run(command
             .env("DEPLOY_TOKEN", ROOT_SECRET)
             .env("KONG_ADMIN_TOKEN", ROOT_SECRET));
+        // The log has Kong's settings, but not the secret.
         assert!(site.kong.calls().contains("lua_package_path"));
         assert!(!site.kong.calls().contains(ROOT_SECRET));
     }
@@ -163,8 +172,8 @@ fn root_does_not_write_through_a_link_in_a_scratch_directory() {
     let root_file = site.path("roots");
     write_with_mode(&root_file, ROOT_SECRET, 0o600);
 
-    // After Kong rejects a declarative file, the agent writes an empty one. Put a link in its
-    // place.
+    // After Kong rejects a declarative file (`$3`), the agent writes an empty one into its scratch
+    // directory. This `kong` puts a link to root's file in that place, and rejects the file.
     site.before_each_command(&format!(
         "case $3 in *kong.yml) ln -s {} \"${{5%/*}}/empty.yml\"; echo rejected >&2; exit 1;; esac",
         root_file.display()
@@ -207,6 +216,8 @@ fn a_link_in_place_of_kong_conf_gives_no_access_to_files_of_root() {
         return;
     };
     site.before_each_command(LOG_FILE_ARGUMENTS);
+
+    // Three files of root, to which Kong's user will link kong.conf.
     let conf = fs::read_to_string(site.kong.path("conf")).unwrap();
     let private_text = format!("{conf}# {ROOT_SECRET}\n");
     write_with_mode(&site.path("closed.conf"), &private_text, 0o600);
@@ -254,6 +265,8 @@ fn the_doctor_does_not_make_a_linked_file_of_root_readable() {
     }) else {
         return;
     };
+
+    // The plugin's directory has a link to a private file of root, and a private file of its own.
     write_with_mode(&site.path("roots"), ROOT_SECRET, 0o600);
     site.kong
         .run_as_kong("ln -s \"$PWD/roots\" etc/by-hand-1.0.0/kong/plugins/by-hand/more.lua");
@@ -268,7 +281,7 @@ fn the_doctor_does_not_make_a_linked_file_of_root_readable() {
     );
     assert_eq!(fs::metadata(plugin_file).unwrap().mode() & 0o777, 0o644);
 
-    // Nor a file that the Lua path names.
+    // A private file also stays private if Kong's user puts it on the Lua path.
     write_with_mode(&site.path("keys/key"), ROOT_SECRET, 0o600);
     site.kong
         .run_as_kong("sed -i \"s,^lua_package_path = ,&$PWD/keys/key;,\" etc/kong.conf");
@@ -281,7 +294,7 @@ fn the_doctor_does_not_make_a_linked_file_of_root_readable() {
 
 #[test]
 fn links_made_by_root_keep_working_after_the_package_changes_their_owner() {
-    for (master, mode) in [(Master::Root, 0o600), (Master::KongsUser, 0o644)] {
+    for (master, conf_mode) in [(Master::Root, 0o600), (Master::KongsUser, 0o644)] {
         let Some(mut site) = Site::without_agent(master) else {
             return;
         };
@@ -291,7 +304,11 @@ fn links_made_by_root_keep_working_after_the_package_changes_their_owner() {
         // links.
         for name in ["kong.conf", "kong.yml"] {
             let link = site.path("etc").join(name);
-            let mode = if name == "kong.conf" { mode } else { 0o644 };
+            let mode = if name == "kong.conf" {
+                conf_mode
+            } else {
+                0o644
+            };
             write_with_mode(
                 &site.path("release-1").join(name),
                 &fs::read_to_string(&link).unwrap(),
@@ -307,6 +324,7 @@ fn links_made_by_root_keep_working_after_the_package_changes_their_owner() {
             &Vec::from_iter(settings.iter().map(|(key, value)| (*key, value.as_str()))),
         );
 
+        // kctl edits the targets, and keeps the links.
         site.kong.start_agent();
         site.install("1.0.0").ok();
         configure_plugin(&site);
@@ -357,6 +375,7 @@ fn a_luarocks_or_a_tree_of_kongs_user_is_never_used_as_root() {
     fs::create_dir_all(site.path("tree/share/lua/5.1/kong/plugins")).unwrap();
     site.kong.start_agent();
 
+    // In kctl's own directory, the installed files belong to root.
     site.install_with("1.0.0", &["--method", "luarocks"]).ok();
     let files = site.cluster.plugin_files(&site.kong.node, PLUGIN);
     assert!(!files.is_empty());
@@ -366,6 +385,7 @@ fn a_luarocks_or_a_tree_of_kongs_user_is_never_used_as_root() {
             .all(|file| fs::metadata(file).unwrap().uid() == 0)
     );
 
+    // An install, an upgrade and a removal also work in the tree of Kong's user.
     for version in ["2.0.0", "3.0.0"] {
         site.install_with(
             version,
@@ -387,6 +407,8 @@ fn a_luarocks_or_a_tree_of_kongs_user_is_never_used_as_root() {
             .join(PLUGIN)
             .exists()
     );
+
+    // LuaRocks ran, but never as root.
     assert!(site.kong.calls().contains("rocks by"));
     assert!(!site.kong.calls().contains("rocks by 0"));
 }

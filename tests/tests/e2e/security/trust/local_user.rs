@@ -1,5 +1,8 @@
 //! An unrelated user of the machine cannot impersonate Kong's master, read or call a scratch Kong,
 //! or block kctl with file locks.
+//!
+//! A scratch Kong is the temporary second Kong in which the agent tests a plugin. A [`Site`] is a
+//! cluster with one node as Kong's package sets it up. The tests are skipped without root.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -32,6 +35,7 @@ fn spawn_until_ready(command: &mut Command) -> HostProcess {
     process
 }
 
+/// Holds a `flock` on the directory until the result is dropped.
 fn lock_as_other_user(directory: &Path) -> HostProcess {
     spawn_until_ready(&mut shell_as(
         UNRELATED_UID,
@@ -50,7 +54,8 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
 
     // Two processes with a master's title: one of another user, and one in another mount namespace.
     let fake_master = format!(
-        "exec -a 'nginx: master process nginx -p {prefix} -c nginx.conf' bash -c 'echo posing; read'"
+        "exec -a 'nginx: master process nginx -p {prefix} -c nginx.conf' bash -c 'echo posing; \
+         read'"
     );
     let mut in_container = Command::new("unshare");
     in_container.args([
@@ -65,6 +70,8 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
         in_container,
     ] {
         let impostor = spawn_until_ready(&mut impostor);
+
+        // Even with its id in Kong's pid file, the doctor and the boot gate must see Kong as down.
         fs::write(
             site.path("prefix/pids/nginx.pid"),
             impostor.0.id().to_string(),
@@ -74,12 +81,8 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
         let gate_output = run(&mut site.kong.boot_gate());
         fs::remove_file(site.path("prefix/pids/nginx.pid")).unwrap();
 
-        assert!(
-            !site
-                .kong
-                .calls()
-                .contains(&format!("call by {UNRELATED_UID}"))
-        );
+        let calls = site.kong.calls();
+        assert!(!calls.contains(&format!("call by {UNRELATED_UID}")));
         assert!(
             doctor_output.stdout.contains("KONG_DOWN"),
             "{doctor_output:?}"
@@ -89,6 +92,28 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
             "{gate_output:?}"
         );
     }
+}
+
+/// Keeps each scratch Kong running: `kong start` writes its prefix (`$5`) and the address of its
+/// Admin API to `handshake_file`, and returns only when the test has emptied that file.
+fn hold_scratch_kongs(site: &Site, handshake_file: &Path) {
+    write_with_mode(handshake_file, "", 0o666);
+    // The script calls itself for the real start. `HELD` ends the recursion.
+    site.before_each_command(&format!(
+        "if [ $1 = start ] && [ -z \"$HELD\" ]; then \
+             HELD=1 \"$0\" \"$@\" || exit; \
+             echo \"$5 $KONG_ADMIN_LISTEN\" >{0}; \
+             while [ -s {0} ]; do sleep 0.1; done; \
+             exit; \
+         fi",
+        handshake_file.display()
+    ));
+}
+
+/// Whether the user can find the secret in the nginx configuration of a prefix.
+fn can_read_secret(uid: u32, prefix: &str) -> bool {
+    let grep = format!("grep -q {ROOT_SECRET} {prefix}/nginx-kong.conf");
+    run(&mut shell_as(uid, Path::new("/"), &grep)).code == 0
 }
 
 #[test]
@@ -107,6 +132,7 @@ fn another_user_can_neither_read_nor_call_a_scratch_kong() {
         } else {
             String::new()
         };
+        // The scratch Kong inherits this header, and with it the secret.
         restart_with_settings(
             &site.kong.node,
             &[
@@ -115,15 +141,7 @@ fn another_user_can_neither_read_nor_call_a_scratch_kong() {
             ],
         );
         let handshake_file = site.path("scratch");
-        write_with_mode(&handshake_file, "", 0o666);
-
-        // Keep the scratch Kong running: `kong start` writes its prefix and its Admin API's address
-        // to a file, and returns only when the test has emptied that file.
-        site.before_each_command(&format!(
-            "if [ $1 = start ] && [ -z \"$HELD\" ]; then HELD=1 \"$0\" \"$@\" || exit; echo \"$5 $KONG_ADMIN_LISTEN\" >{0}; \
-             while [ -s {0} ]; do sleep 0.1; done; exit; fi",
-            handshake_file.display()
-        ));
+        hold_scratch_kongs(&site, &handshake_file);
         site.kong.start_agent();
 
         std::thread::scope(|threads| {
@@ -134,17 +152,9 @@ fn another_user_can_neither_read_nor_call_a_scratch_kong() {
                     .filter(|line| line.ends_with('\n'))
             });
             let (prefix, admin) = handshake.trim().split_once(' ').unwrap();
-            let can_read_secret = |user| {
-                run(&mut shell_as(
-                    user,
-                    Path::new("/"),
-                    &format!("grep -q {ROOT_SECRET} {prefix}/nginx-kong.conf"),
-                ))
-                .code
-                    == 0
-            };
-            let can_root_read = can_read_secret(0);
-            let can_other_user_read = can_read_secret(UNRELATED_UID);
+
+            let can_root_read = can_read_secret(0, prefix);
+            let can_other_user_read = can_read_secret(UNRELATED_UID, prefix);
             let (get_status, _) = get(&format!("http://{admin}/")).unwrap();
             let (post_status, _) = request(
                 reqwest::Method::POST,
@@ -176,7 +186,7 @@ fn locks_of_another_user_do_not_stop_the_agent() {
     site.kong.start_agent();
     site.install("1.0.0").ok();
 
-    // A second agent is still locked out.
+    // A second agent for the same Kong, with a state directory of its own, is still locked out.
     let other = site.path("other.toml");
     let config = fs::read_to_string(&site.kong.config).unwrap();
     fs::write(
@@ -195,10 +205,11 @@ fn locks_of_another_user_do_not_stop_a_local_command() {
     if !can_switch_users() {
         return;
     }
-    let lone = LocalKong::start();
-    let _prefix_lock = lock_as_other_user(Path::new(str_field(&lone.node, "prefix")));
-    lone.install(&plugins::working(lone.temp(), PLUGIN, "1.0.0"))
+    let local_kong = LocalKong::start();
+    let _prefix_lock = lock_as_other_user(Path::new(str_field(&local_kong.node, "prefix")));
+    local_kong
+        .install(&plugins::working(local_kong.temp(), PLUGIN, "1.0.0"))
         .ok();
-    let _directory_lock = lock_as_other_user(&lone.directory());
-    lone.kctl(&["plugin", "remove", PLUGIN, "--yes"]).ok();
+    let _directory_lock = lock_as_other_user(&local_kong.directory());
+    local_kong.kctl(&["plugin", "remove", PLUGIN, "--yes"]).ok();
 }

@@ -2,6 +2,10 @@
 //!
 //! Kong gets the plugins that the image or the volume already has. The agent joins once a member is
 //! back, and then brings the node up to date.
+//!
+//! A [`Pod`] simulates a container with a directory and environment variables. Its
+//! `supervised_command` runs under `kctl node-agent run`, whose boot gate first fetches the group's
+//! plugins from a member of the control plane.
 
 use std::fs;
 
@@ -51,6 +55,7 @@ pub(super) fn start_kong(pod: &Pod) -> Container {
     container
 }
 
+/// Waits until the agent has verified `count` plugins, and reports no problem.
 fn until_proven(cluster: &Cluster, pod: &Pod, count: usize) {
     until("the pod's plugins to be proven", || {
         let node = pod.view(cluster)?;
@@ -62,6 +67,7 @@ fn until_proven(cluster: &Cluster, pod: &Pod, count: usize) {
     });
 }
 
+/// The hook is a script for `BASH_ENV` that makes an unchanged Kong image start under kctl.
 #[test]
 fn a_new_pod_starts_through_the_hook_and_joins_later() {
     let cluster = start_cluster();
@@ -149,6 +155,7 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
     assert_eq!(container.stop("QUIT"), Some(0));
     stop(&cluster.members()[0]["pid"]);
 
+    // Without a member, the next container loads both plugins from the volume.
     let mut container = start_kong(&pod);
     assert!(has_loaded(&pod, "moody"));
     assert!(has_loaded(&pod, "second"));
@@ -172,7 +179,7 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
     assert!(!has_loaded(&pod, "second"));
     assert_eq!(container.stop("QUIT"), Some(0));
 
-    // Under another name, the node has no spec.
+    // Under another name the node has no saved desired state, but still uses the intact files.
     pod.set_variable("KCTL_NODE", "successor");
     pod.node["id"] = "successor".into();
     let _container = start_kong(&pod);
@@ -213,6 +220,7 @@ fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
     assert_container_fails(&pod, &[pod.kong(), "start"]);
     assert_container_fails(&dbless, &[dbless.kong(), "start"]);
 
+    // A job that would retry forever is ended too.
     pod.set_variable("KONG_NGINX_DAEMON", "on");
     assert_container_fails(
         &pod,
@@ -275,7 +283,9 @@ fn without_a_member_the_error_is_no_spec_and_its_hint_works() {
     let dir = pod.path("machine");
     let conf = pod.path("kong.conf");
     let agent_config = format!(
-        "state_dir = '{dir}/state'\nlua_dir = '{dir}/lua'\nkong = {{ bin = '{}', conf = '{conf}', prefix = '{dir}/prefix' }}",
+        "state_dir = '{dir}/state'\n\
+         lua_dir = '{dir}/lua'\n\
+         kong = {{ bin = '{}', conf = '{conf}', prefix = '{dir}/prefix' }}",
         pod.kong()
     );
     fs::write(&conf, "").unwrap();

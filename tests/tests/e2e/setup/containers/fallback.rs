@@ -1,5 +1,9 @@
 //! `KCTL_FALLBACK_DIR`: while no member answers, a new container starts with the plugins of an
 //! earlier `kctl plugin export`.
+//!
+//! A [`Pod`] simulates a container with a directory and environment variables. Its
+//! `supervised_command` runs under `kctl node-agent run`, whose boot gate first fetches the group's
+//! plugins from a member of the control plane.
 
 use std::fs;
 
@@ -61,7 +65,8 @@ fn new_pods_serve_from_the_fallback_and_catch_up() {
     });
     wait_for_status(
         &cluster,
-        "stale: started from the fallback with gone 1.0.0, moody 1.0.0, because no member answered; the group",
+        "stale: started from the fallback with gone 1.0.0, moody 1.0.0, \
+         because no member answered; the group",
     );
     wait_for_status(
         &cluster,

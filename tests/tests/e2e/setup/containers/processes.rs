@@ -1,5 +1,9 @@
 //! `kctl node-agent run` as the supervisor of a container: it forwards signals, returns its
 //! command's exit code, reaps orphans and restarts the agent.
+//!
+//! A [`Pod`] simulates a container with a directory and environment variables. Its
+//! `supervised_command` runs under `kctl node-agent run`, whose boot gate first fetches the group's
+//! plugins from a member of the control plane.
 
 use std::fs;
 use std::io::Write as _;
@@ -57,6 +61,7 @@ fn the_container_ends_with_the_code_of_its_command() {
     let cluster = Cluster::start(1, 1);
     let pod = Pod::new(&cluster, "pod");
 
+    // A killed master ends the container with all its processes.
     let mut container = pod.start(&cluster);
     let processes = container.descendants();
     kill(&container.master_pid());
@@ -119,7 +124,7 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
     assert_eq!(container.stop("QUIT"), Some(ENDED_BY_SIGTERM));
     wait_until_pod_has_left(&cluster);
 
-    // A member that accepts connections and never answers.
+    // The signal also ends the wait for a member that accepts connections and never answers.
     let silent_member = TcpListener::bind("127.0.0.1:0").unwrap();
     pod.unset_variable("KCTL_JOIN_TOKEN");
     pod.set_variable(
@@ -186,6 +191,7 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     // As `kong quit` does it: the supervisor gets no signal.
     signal(&container.master_pid(), "QUIT");
 
+    // The rollout ends without the pod, whose Kong still waits for the response.
     wait_until_pod_has_left(&cluster);
     cluster.wait_for_reason(operation.trim(), "BAKING");
     cluster.promote(operation.trim());

@@ -1,5 +1,9 @@
 //! How `kctl node-agent run` combines its plugins with the user's own kong.conf, template and
 //! variables, and how it reports invalid variables.
+//!
+//! A [`Pod`] simulates a container with a directory and environment variables. Its
+//! `supervised_command` runs under `kctl node-agent run`, whose boot gate first fetches the group's
+//! plugins from a member of the control plane.
 
 use std::fs;
 use std::path::Path;
@@ -35,7 +39,11 @@ fn the_users_files_and_variables_are_read_again_at_every_start() {
     let user_plugin =
         plugins::with_shared_dict(cluster.temp(), "own", "1.0.0", "from_template", None);
     let conf = format!(
-        "prefix = {}\nnginx_daemon = off\nplugins = bundled,own\nlua_package_path = {}/?.lua;;\nlog_level = warn\n",
+        "prefix = {}\n\
+         nginx_daemon = off\n\
+         plugins = bundled,own\n\
+         lua_package_path = {}/?.lua;;\n\
+         log_level = warn\n",
         pod.path("prefix"),
         user_plugin.display()
     );

@@ -1,4 +1,8 @@
 //! What kctl reports about pods that cannot start or have disappeared, and the doctor in a pod.
+//!
+//! A [`Pod`] simulates a container with a directory and environment variables. Its
+//! `supervised_command` runs under `kctl node-agent run`, whose boot gate first fetches the group's
+//! plugins from a member of the control plane.
 
 use std::fs;
 
@@ -117,6 +121,7 @@ fn pods_that_ended_without_deregistering_do_not_make_an_install_partial() {
     assert!(stdout.contains("1/1 node "), "{stdout}");
     assert!(stdout.contains("Not checked: deleted, killed"), "{stdout}");
 
+    // Both pods share one notice, which asks for no action.
     let items = problems(&cluster);
     assert_eq!(items.len(), 1, "{items:#?}");
     assert!(

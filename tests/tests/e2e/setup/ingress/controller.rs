@@ -83,7 +83,8 @@ fn tags(kind: &str, name: &str) -> [String; 4] {
 
 /// Posts the route `/r` with these plugin entities, again and again until the pod accepts them.
 pub fn post_plugins(pod: &Value, plugins: &[Value]) {
-    let service = json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [{ "name": "r", "paths": ["/r"] }] });
+    let route = json!({ "name": "r", "paths": ["/r"] });
+    let service = json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [route] });
     post_config(
         pod,
         &json!({ "_format_version": "3.0", "services": [service], "plugins": plugins }),
@@ -107,6 +108,7 @@ pub fn post_config(pod: &Value, config: &Value) {
         let status = block_on(async { client().post(&url).json(config).send().await })
             .ok()?
             .status();
+        // 304 means that the pod has this configuration already.
         matches!(status.as_u16(), 201 | 304).then_some(())
     });
 }

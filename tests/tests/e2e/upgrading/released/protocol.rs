@@ -11,11 +11,10 @@ use super::{RELEASES, ReleaseArchive};
 /// One line for each method and field.
 fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    for file in FileDescriptorSet::decode(descriptors)
-        .unwrap()
-        .file
+    let files = FileDescriptorSet::decode(descriptors).unwrap().file;
+    for file in files
         .iter()
-        .filter(|f| f.package().starts_with("kctl"))
+        .filter(|file| file.package().starts_with("kctl"))
     {
         for service in &file.service {
             lines.extend(service.method.iter().map(|method| {

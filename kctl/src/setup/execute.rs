@@ -58,7 +58,7 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                 .map_err(|_| timeout_error(step))??,
             Step::CreateUser => create_user()?,
             Step::OwnDataDir(path) => {
-                let owner = look_up_ids(Account::Own)?;
+                let owner = look_up_ids(Account::SystemUser)?;
                 give_directory_to(path, owner).map_err(|e| write_error(path, &e))?;
             }
             Step::CopyExecutable { from, to } => {
@@ -117,8 +117,8 @@ fn systemctl(args: &[&str]) -> Result<(), Fault> {
 /// The user id and group id of an account.
 fn look_up_ids(account: Account) -> Result<(u32, u32), Fault> {
     match account {
-        Account::Owner { uid, gid } => Ok((uid, gid)),
-        Account::Own => machine::find_system_user().ok_or_else(|| {
+        Account::SystemUserer { uid, gid } => Ok((uid, gid)),
+        Account::SystemUser => machine::find_system_user().ok_or_else(|| {
             Fault::new(Code::SETUP_FAILED, format!("there is no user {USER}"))
                 .hint("create it, then run this command again")
         }),

@@ -48,8 +48,7 @@ pub struct Unit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Account {
     /// The members' system user.
-    // RENAME: SystemUser
-    Own,
+    SystemUser,
     /// The owner of the data of an existing member. Its other files may be readable for that user
     /// only.
     Owner { uid: u32, gid: u32 },
@@ -58,9 +57,9 @@ pub enum Account {
 impl fmt::Display for Account {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Own => f.write_str(USER),
-            Self::Owner { uid: 0, .. } => f.write_str("root"),
-            Self::Owner { uid, .. } => uid.fmt(f),
+            Self::SystemUser => f.write_str(USER),
+            Self::SystemUserer { uid: 0, .. } => f.write_str("root"),
+            Self::SystemUserer { uid, .. } => uid.fmt(f),
         }
     }
 }
@@ -152,7 +151,7 @@ impl Step {
             Self::Join => "join",
             Self::Await(_) => "wait",
             Self::CreateUser => "create-user",
-            Self::OwnDataDir(_) => "create-directory",
+            Self::SystemUserDataDir(_) => "create-directory",
             Self::CopyExecutable { .. } => "copy",
             Self::Link(_) => "link",
             Self::Write { .. } => "write",
@@ -173,7 +172,9 @@ impl fmt::Display for Step {
             Self::Await(Service::Member) => write!(f, "wait until the member votes"),
             Self::Await(_) => write!(f, "wait until the node is live"),
             Self::CreateUser => write!(f, "create the system user {USER}"),
-            Self::OwnDataDir(path) => write!(f, "give {} to the user {USER}", path.display()),
+            Self::SystemUserDataDir(path) => {
+                write!(f, "give {} to the user {USER}", path.display())
+            }
             Self::CopyExecutable { from, to } => {
                 write!(f, "copy {} to {}", from.display(), to.display())
             }
@@ -217,7 +218,7 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
     if facts.needs_certificate {
         plan.steps.push(Step::Join);
     }
-    if account == Account::Own && !facts.user_exists {
+    if account == Account::SystemUser && !facts.user_exists {
         plan.steps.push(Step::CreateUser);
     }
     if !facts.has_store {
@@ -233,9 +234,9 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
         let needs_user = match units.get(&Service::Member) {
             // The unit of the release archive names no user, because an archive cannot create one.
             // A unit that names a user keeps it.
-            Some(unit) => unit.user.is_empty() && account == Account::Own,
+            Some(unit) => unit.user.is_empty() && account == Account::SystemUser,
             // The unit that this plan writes names the system user.
-            None => account != Account::Own,
+            None => account != Account::SystemUser,
         };
         if needs_user {
             plan.drop_in(

@@ -66,7 +66,7 @@ pub(super) fn pause_or_roll_back(
     // A removal does not roll back for a failed node, nor does an operation whose batch is past the
     // point of no return. They pause, so that a person looks at the failure.
     let can_roll_back = operation.kind != OperationKind::Remove
-        && batch::sibling_past_return(round.state, operation).is_none();
+        && batch::find_irreversible_sibling(round.state, operation).is_none();
     if reaction == OnFailure::Pause || !can_roll_back {
         return round.pause_command(PauseCause::Failure(failure), failed_node);
     }

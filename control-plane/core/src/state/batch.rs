@@ -134,8 +134,7 @@ pub fn rolled_back_sibling<'a>(
 }
 
 /// Another operation of the same batch that can no longer roll back. Then this one cannot either.
-// RENAME: find_irreversible_sibling
-pub fn sibling_past_return<'a>(
+pub fn find_irreversible_sibling<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,
 ) -> Option<&'a Operation> {
@@ -200,15 +199,14 @@ pub(super) fn ensure_no_sibling_rolls_back(
 ///
 /// # Errors
 /// `PAST_POINT_OF_NO_RETURN` when another operation of the batch can no longer roll back.
-// RENAME: ensure_batch_can_roll_back
-pub(super) fn check_may_roll_back(
+pub(super) fn ensure_batch_can_roll_back(
     state: &ClusterState,
     operation: &Operation,
 ) -> Result<(), Rejection> {
     if Mutant::BatchInHalves.is_planted() {
         return Ok(());
     }
-    let Some(other) = sibling_past_return(state, operation) else {
+    let Some(other) = find_irreversible_sibling(state, operation) else {
         return Ok(());
     };
     let message = format!(

@@ -390,7 +390,7 @@ pub(super) fn reroute(
         return Err(superseded(id, "it cannot continue with these steps"));
     }
     if phase == Phase::RollingBack {
-        batch::check_may_roll_back(state, operation)?;
+        batch::ensure_batch_can_roll_back(state, operation)?;
     }
 
     // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.

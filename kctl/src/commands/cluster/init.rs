@@ -263,9 +263,9 @@ impl Member<'_> {
             .map(|data_dir| (data_dir.uid(), data_dir.gid()));
         let account = match owner {
             Some((uid, gid)) if has_store && user.is_none_or(|(kctl_uid, _)| kctl_uid != uid) => {
-                Account::Owner { uid, gid }
+                Account::SystemUserer { uid, gid }
             }
-            _ => Account::Own,
+            _ => Account::SystemUser,
         };
 
         Ok(MemberFacts {

@@ -25,7 +25,7 @@ fn new_member() -> MemberFacts {
         new_config: Some("id = 2".into()),
         data_dir: "/data".into(),
         has_store: false,
-        account: Account::Own,
+        account: Account::SystemUser,
         user_exists: false,
         needs_certificate: true,
         is_first: false,
@@ -41,7 +41,7 @@ fn old_member(account: Account) -> MemberFacts {
         has_store: true,
         needs_certificate: false,
         account,
-        user_exists: account == Account::Own,
+        user_exists: account == Account::SystemUser,
         is_running: true,
         ..new_member()
     }
@@ -107,7 +107,7 @@ fn a_member_from_cargo_install_gets_all_that_a_package_has() {
 
 #[test]
 fn a_new_member_runs_as_its_own_user_and_an_old_one_as_the_owner_of_its_data() {
-    let root_member = old_member(Account::Owner { uid: 0, gid: 0 });
+    let root_member = old_member(Account::SystemUserer { uid: 0, gid: 0 });
     // The installed units with their `User=`, the member, and the drop-in that the plan must write.
     for (units, facts, drop_in) in [
         (
@@ -142,7 +142,7 @@ fn a_machine_that_is_set_up_only_waits() {
         (Service::Gate, ""),
     ]);
     assert_eq!(
-        plan_member(&machine, &old_member(Account::Own)).steps,
+        plan_member(&machine, &old_member(Account::SystemUser)).steps,
         [Step::Await(Service::Member)]
     );
 

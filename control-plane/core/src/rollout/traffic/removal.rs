@@ -73,7 +73,7 @@ pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Comman
 
     // Do not abort if nothing was taken away yet, or if the batch can no longer roll back.
     let steps = runbook::compensate_removal(round.state, operation);
-    if steps.is_empty() || batch::sibling_past_return(round.state, operation).is_some() {
+    if steps.is_empty() || batch::find_irreversible_sibling(round.state, operation).is_some() {
         return None;
     }
     let message = format!("{node}: without {}, {}", operation.plugin, finding.figures);

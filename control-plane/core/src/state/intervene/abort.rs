@@ -72,7 +72,7 @@ pub(in crate::state) fn roll_back(
     let operation = operation_at_step(state, id, from)?;
     ensure_not_rolling_back(operation)?;
     ensure_reversible(operation)?;
-    batch::check_may_roll_back(state, operation)?;
+    batch::ensure_batch_can_roll_back(state, operation)?;
 
     // The leader expanded the steps from an earlier state, so check that they still undo the
     // operation.

@@ -66,7 +66,8 @@ impl Kong {
             .await
         {
             Ok(environment) => {
-                let runner = self.preflight_check(&cli, &environment, &directory, Preflight::Parse);
+                let runner =
+                    self.preflight_runner(&cli, &environment, &directory, Preflight::Parse);
                 runner.test_change(&edited, &conf.text).await
             }
             Err(failure) => Err(failure),
@@ -86,7 +87,7 @@ impl Kong {
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
         let bundled_only = PreflightRunner {
             must_start: true,
-            ..self.preflight_check(&cli, &environment, &directory, Preflight::Parse)
+            ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
         bundled_only
             .test_conf(&self.apply_change(&conf, &self.change_for(&no_plugins))?)

@@ -58,7 +58,7 @@ impl Kong {
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
         let directory = self.working_dir();
-        let whole_list = self.preflight_check(&cli, &environment, &directory, mode);
+        let whole_list = self.preflight_runner(&cli, &environment, &directory, mode);
         let new_text = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
         let whole_list = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
@@ -93,7 +93,7 @@ impl Kong {
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
         let plugin_alone = PreflightRunner {
             must_start: true,
-            ..self.preflight_check(&cli, &environment, &directory, mode)
+            ..self.preflight_runner(&cli, &environment, &directory, mode)
         };
         let check = self.record_skipped_checks(plugin_alone.test_conf(&edited).await?);
         let message = format!(

@@ -204,7 +204,7 @@ impl Kong {
             new_declarative_text: new_declarative_text.as_deref(),
             save_schemas: Some((&schemas, wanted)),
             existing_configs,
-            ..self.preflight_check(&cli, &environment, &directory, mode)
+            ..self.preflight_runner(&cli, &environment, &directory, mode)
         };
 
         match runner.test_change(&edited, &conf.text).await {
@@ -304,8 +304,7 @@ impl Kong {
     }
 
     /// A preflight of the plugins alone, with this node's limits. Callers add the configurations.
-    // RENAME: preflight_runner
-    pub(crate) fn preflight_check<'a>(
+    pub(crate) fn preflight_runner<'a>(
         &'a self,
         cli: &'a Cli,
         environment: &'a Environment,

@@ -329,7 +329,7 @@ impl Kong {
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             must_start: true,
-            ..self.preflight_check(&cli, &environment, &directory, Preflight::Parse)
+            ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
         let checked = runner.test_conf(&conf.text).await?;
         // Without a started Kong, the test says nothing about the next start.

@@ -194,6 +194,7 @@ impl Consensus {
         // damaged.
         let machine = StateMachine::open(&state_dir, state_disk.clone())?;
         let log = LogStore::open(&log_dir, log_disk)?;
+        log.check_vote_covers(&log_dir, machine.last_applied())?;
         let stored_index = log.last_index();
 
         // Start openraft. Incoming messages wait until the roster lets this member take part.

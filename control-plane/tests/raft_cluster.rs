@@ -400,7 +400,7 @@ fn copy_stores(data_dir: &Path) -> TempDir {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_store_is_never_opened() {
+async fn a_damaged_store_is_rejected_unless_it_has_every_write() {
     for damage in [Damage::Truncated, Damage::BitsFlipped] {
         // A snapshot after every 10 entries puts data into both stores.
         let mut cluster = Cluster::start(1, 10).await;
@@ -423,7 +423,10 @@ async fn a_damaged_store_is_never_opened() {
                 }
                 // sled may have dropped a damaged tail without live data. The rest must be intact.
                 Ok((consensus, _)) => {
-                    assert!(count_nodes(&consensus) <= 60, "{damage:?} {store}");
+                    until(&format!("all writes after {damage:?} {store}"), || async {
+                        (count_nodes(&consensus) == 60).then_some(())
+                    })
+                    .await;
                     consensus.shutdown().await;
                 }
             }

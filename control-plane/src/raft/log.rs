@@ -23,7 +23,7 @@ use openraft::type_config::alias;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{oneshot, watch};
 
-use super::disk::{Disk, DiskWrite, unreadable};
+use super::disk::{Disk, DiskWrite, corrupt, unreadable};
 use super::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
 
 const ENTRY_PREFIX: &[u8] = b"e";
@@ -92,6 +92,26 @@ impl LogStore {
             memory: Arc::new(RwLock::new(memory)),
             writer,
         })
+    }
+
+    /// Detects a log that lost its records: sled may open a damaged file as an empty database.
+    ///
+    /// A member stores its vote for a term before it takes an entry or a snapshot of that term. If
+    /// the vote is older than the `snapshot`, the member could vote twice in one term.
+    ///
+    /// # Errors
+    /// `STORE_CORRUPT`.
+    pub(super) fn check_vote_covers(
+        &self,
+        path: &Path,
+        snapshot: Option<LogId>,
+    ) -> Result<(), Fault> {
+        let voted_term = self.read().vote.map_or(0, |vote| vote.leader_id.term);
+        let snapshot_term = snapshot.map_or(0, |id| id.leader_id.term);
+        if voted_term < snapshot_term {
+            return Err(corrupt(path, "the log is older than the member's snapshot"));
+        }
+        Ok(())
     }
 
     /// Index of the last entry; 0 for an empty log.

@@ -267,6 +267,11 @@ impl StateMachine {
         }
     }
 
+    /// The last entry in the state. At a start, that is the last entry of the snapshot.
+    pub(super) fn last_applied(&self) -> Option<LogId> {
+        self.with_machine(|machine| machine.applied)
+    }
+
     /// Epoch of the cluster that this member belongs to; 0 if it belongs to none.
     pub(super) fn epoch(&self) -> u64 {
         epoch(&self.machine)

@@ -275,6 +275,10 @@ const SCENARIOS: &[(&str, Coverage)] = &[
         "91-preflight-verdicts.txt",
         Tested(&["lua_environment::top_level_statements_pass_and_fail_as_in_kong"]),
     ),
+    (
+        "92-pg-removal-with-recreation.txt",
+        Tested(&["two_nodes::a_node_that_lacks_a_plugin_in_use_takes_no_plugin_change_at_all"]),
+    ),
 ];
 
 /// The source text of a test module.

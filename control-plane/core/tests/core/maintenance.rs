@@ -89,7 +89,6 @@ fn an_operation_waits_for_a_held_node_and_does_not_change_it() {
 fn the_deadline_of_a_held_node_does_not_run() {
     // The 8,000 rounds below are over half an hour, far beyond the node deadline.
     let mut world = World::new(1, 3);
-    world.policy.node_deadline_ms = 1_000;
     world.install("1.0.0");
     world.run(3);
     for n in 0..3 {

@@ -14,7 +14,7 @@ use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::agent_config;
-use kctl_tests::kong_nodes::use_on_route;
+use kctl_tests::kong_nodes::{use_on_route, wait_until_served};
 use kctl_tests::process::stop;
 use kctl_tests::{plugins, skip, until};
 
@@ -128,6 +128,8 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
         ))
         .ok();
     use_on_route(&upgrade.cluster, "going");
+    // A route that reaches one node before the others would look like harm of the next install.
+    wait_until_served(&upgrade.cluster.nodes(), Some("1.0.0"));
 
     // Builds below level 3 report none.
     let former_level = upgrade.level();

@@ -12,7 +12,8 @@ use kctl_tests::process::stop;
 use kctl_tests::{skip, until};
 
 /// The member that runs this build. The other two keep the released one.
-const NEW_MEMBER: u64 = 1;
+const NEW_MEMBER: u64 = 3;
+/// Member 1 is never stopped: every command tries it first, and would lose time.
 const OLD_MEMBER: u64 = 2;
 /// A leader takes a snapshot every 2,000 entries, and keeps 500 entries before it. A member that
 /// misses this many holds, of two entries each, can only catch up by a snapshot.

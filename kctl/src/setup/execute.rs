@@ -117,7 +117,7 @@ fn systemctl(args: &[&str]) -> Result<(), Fault> {
 /// The user id and group id of an account.
 fn look_up_ids(account: Account) -> Result<(u32, u32), Fault> {
     match account {
-        Account::SystemUserer { uid, gid } => Ok((uid, gid)),
+        Account::Owner { uid, gid } => Ok((uid, gid)),
         Account::SystemUser => machine::find_system_user().ok_or_else(|| {
             Fault::new(Code::SETUP_FAILED, format!("there is no user {USER}"))
                 .hint("create it, then run this command again")

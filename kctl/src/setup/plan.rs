@@ -58,8 +58,8 @@ impl fmt::Display for Account {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SystemUser => f.write_str(USER),
-            Self::SystemUserer { uid: 0, .. } => f.write_str("root"),
-            Self::SystemUserer { uid, .. } => uid.fmt(f),
+            Self::Owner { uid: 0, .. } => f.write_str("root"),
+            Self::Owner { uid, .. } => uid.fmt(f),
         }
     }
 }
@@ -151,7 +151,7 @@ impl Step {
             Self::Join => "join",
             Self::Await(_) => "wait",
             Self::CreateUser => "create-user",
-            Self::SystemUserDataDir(_) => "create-directory",
+            Self::OwnDataDir(_) => "create-directory",
             Self::CopyExecutable { .. } => "copy",
             Self::Link(_) => "link",
             Self::Write { .. } => "write",
@@ -172,7 +172,7 @@ impl fmt::Display for Step {
             Self::Await(Service::Member) => write!(f, "wait until the member votes"),
             Self::Await(_) => write!(f, "wait until the node is live"),
             Self::CreateUser => write!(f, "create the system user {USER}"),
-            Self::SystemUserDataDir(path) => {
+            Self::OwnDataDir(path) => {
                 write!(f, "give {} to the user {USER}", path.display())
             }
             Self::CopyExecutable { from, to } => {

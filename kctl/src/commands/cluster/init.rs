@@ -263,7 +263,7 @@ impl Member<'_> {
             .map(|data_dir| (data_dir.uid(), data_dir.gid()));
         let account = match owner {
             Some((uid, gid)) if has_store && user.is_none_or(|(kctl_uid, _)| kctl_uid != uid) => {
-                Account::SystemUserer { uid, gid }
+                Account::Owner { uid, gid }
             }
             _ => Account::SystemUser,
         };

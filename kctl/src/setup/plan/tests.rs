@@ -107,7 +107,7 @@ fn a_member_from_cargo_install_gets_all_that_a_package_has() {
 
 #[test]
 fn a_new_member_runs_as_its_own_user_and_an_old_one_as_the_owner_of_its_data() {
-    let root_member = old_member(Account::SystemUserer { uid: 0, gid: 0 });
+    let root_member = old_member(Account::Owner { uid: 0, gid: 0 });
     // The installed units with their `User=`, the member, and the drop-in that the plan must write.
     for (units, facts, drop_in) in [
         (

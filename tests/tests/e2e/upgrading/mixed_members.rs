@@ -19,6 +19,8 @@ const OLD_MEMBER: u64 = 2;
 /// misses this many holds, of two entries each, can only catch up by a snapshot.
 const HOLDS_BEYOND_THE_LOG: usize = 1_300;
 const HOLDS_DURING_TRANSFERS: usize = 200;
+/// The audit log keeps its newest 2,000 records, so it has at least this many holds.
+const HOLDS_IN_AUDIT_LOG: usize = 900;
 
 fn start_member(cluster: &Cluster, kctl: &Path, id: u64) -> Daemon {
     let mut command = Command::new(kctl);
@@ -55,7 +57,7 @@ fn assert_member_has_writes(cluster: &Cluster, id: u64, reasons: &[String]) {
     make_leader(cluster, id);
     cluster.kctl(&["audit", "verify"]).ok();
     let audit_log = cluster.kctl(&["audit", "-o", "jsonl"]).ok();
-    for reason in reasons {
+    for reason in reasons.iter().rev().take(HOLDS_IN_AUDIT_LOG) {
         assert!(audit_log.contains(reason), "member {id} lacks {reason}");
     }
 }

@@ -4,6 +4,9 @@
 //! `sled::Db::flush` does not fsync: after a power cut, acknowledged writes may be missing or the
 //! store may not open. So every durable write is a batch, a flush and an fdatasync of sled's `db`
 //! file. The directory is synced once after opening.
+//!
+//! sled keeps large pages in separate files, *blobs*, and never syncs them. They are synced before
+//! the flush: if `db` names a blob that a power cut has lost, sled drops records or panics.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -88,8 +91,9 @@ pub struct SledDisk {
     /// sled's `db` file, opened a second time to sync it.
     file: File,
     path: PathBuf,
-    /// Files of large values that were synced already.
     synced_blobs: Mutex<BTreeSet<OsString>>,
+    /// Held during a write, so that it does not flush another batch whose blobs are not synced yet.
+    writing: Mutex<()>,
     _lock: File,
 }
 
@@ -170,14 +174,14 @@ impl SledDisk {
             file,
             path: path.to_owned(),
             synced_blobs: Mutex::default(),
+            writing: Mutex::default(),
             _lock: lock,
         };
         disk.sync_blobs().map_err(to_fault)?;
         Ok(disk)
     }
 
-    /// Syncs the separate files of large values. sled writes a large value, or a page that became
-    /// large, to such a file and never syncs it.
+    /// Syncs the blobs that are new since the last call, and their directory.
     fn sync_blobs(&self) -> io::Result<()> {
         let dir = self.path.join("blobs");
         let mut synced = self
@@ -206,10 +210,11 @@ impl SledDisk {
         *synced = present;
         Ok(())
     }
-}
 
-impl Disk for SledDisk {
-    fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
+    /// The first half of a write: hands the changes to sled, and syncs the blobs that it creates.
+    /// The end of the batch stays in sled's buffer until the next flush, so a power cut before that
+    /// discards the whole batch.
+    fn stage(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         for change in changes {
             match change {
@@ -222,12 +227,19 @@ impl Disk for SledDisk {
             }
         }
         self.db.apply_batch(batch).map_err(io::Error::other)?;
+        self.sync_blobs()
+    }
+}
+
+impl Disk for SledDisk {
+    fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.stage(changes)?;
         self.db.flush().map_err(io::Error::other)?;
         // A bug that tests plant, to prove that they detect lost writes.
         if Mutant::NoFdatasync.is_planted() {
             return Ok(());
         }
-        self.sync_blobs()?;
         self.file.sync_data()
     }
 
@@ -285,24 +297,40 @@ pub(super) fn join_large(records: Vec<Record>) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    fn blobs_in(store: &Path) -> BTreeSet<OsString> {
+        let entries = std::fs::read_dir(store.join("blobs")).unwrap();
+        entries.map(|entry| entry.unwrap().file_name()).collect()
+    }
+
+    /// Reads a copy of the store in which only `surviving_blobs` reached the disk.
+    fn read_after_power_cut(store: &Path, surviving_blobs: &BTreeSet<OsString>) -> Vec<u8> {
+        let copy = tempfile::tempdir().unwrap();
+        std::fs::create_dir(copy.path().join("blobs")).unwrap();
+        let mut files = vec![PathBuf::from("conf"), PathBuf::from("db")];
+        for blob in blobs_in(store).intersection(surviving_blobs) {
+            files.push(Path::new("blobs").join(blob));
+        }
+        for file in files {
+            std::fs::copy(store.join(&file), copy.path().join(&file)).unwrap();
+        }
+        let reopened = SledDisk::open(copy.path()).unwrap();
+        join_large(reopened.scan(b"value/").unwrap())
+    }
+
     #[test]
-    fn values_in_separate_files_are_synced() {
-        let temp = tempfile::tempdir().unwrap();
-        let disk = SledDisk::open(temp.path()).unwrap();
-        let large = vec![7; 1 << 20];
-        disk.write(vec![DiskWrite::Put(b"large".to_vec(), large.clone())])
-            .unwrap();
-        let synced = disk.synced_blobs.lock().unwrap().clone();
-        assert!(
-            !synced.is_empty(),
-            "sled did not use a separate file: {:?}",
-            temp.path()
-        );
-        assert!(
-            synced
-                .iter()
-                .all(|name| temp.path().join("blobs").join(name).exists())
-        );
-        assert_eq!(disk.scan(b"large").unwrap(), [(b"large".to_vec(), large)]);
+    fn a_power_cut_during_a_large_write_leaves_all_of_the_value_or_nothing() {
+        let store = tempfile::tempdir().unwrap();
+        let disk = SledDisk::open(store.path()).unwrap();
+        let value = vec![7; 1 << 20];
+
+        disk.stage(put_large(b"value/", &value)).unwrap();
+        let synced_before_flush = disk.synced_blobs.lock().unwrap().clone();
+        assert!(!synced_before_flush.is_empty(), "sled wrote no blob");
+        let cut_before_sync = read_after_power_cut(store.path(), &BTreeSet::new());
+        assert_eq!(cut_before_sync.len(), 0);
+
+        disk.db.flush().unwrap();
+        let cut_after_flush = read_after_power_cut(store.path(), &synced_before_flush);
+        assert!(cut_after_flush == value, "the value is incomplete");
     }
 }

@@ -97,7 +97,7 @@ pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> 
         return node_spec(state, node);
     }
 
-    // Tasks are addressed to a name, which may still belong to another agent.
+    // Leave out the tasks: another agent may still work on them under the same node name.
     NodeSpec {
         task: None,
         configs: None,
@@ -307,8 +307,8 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
     match operation.current_step() {
         // An undo is re-creating entities, and the node needs the plugin for them.
         Some(step) if step.kind == StepKind::Attach => Some(operation.applier.as_ref()?.grant),
-        // The operation is about to succeed. An ephemeral node must not drop what the group now
-        // has.
+        // All steps are over, so the group is about to have the release. An ephemeral node that
+        // arrives now must not drop it.
         None if operation.phase == Phase::Progressing => record.arrival_grant(),
         _ => None,
     }
@@ -318,8 +318,11 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
 /// starts over, so earlier dispatches do not count.
 fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
     let entry = step.nodes.get(node)?;
+    // `None` is less than any `Some`, so an entry that was never dispatched counts as earlier too.
+    let is_before_join = entry.dispatched_at < Some(record.joined_at);
     // An ephemeral node may return before the clock has moved, so compare log positions too.
-    if entry.dispatched_at < Some(record.joined_at) || entry.grant <= record.arrival_grant() {
+    let is_before_arrival = entry.grant <= record.arrival_grant();
+    if is_before_join || is_before_arrival {
         return None;
     }
     entry.grant
@@ -360,7 +363,7 @@ fn is_enabled_too_early(
     let Some(release) = spec
         .plugins
         .get(name)
-        .and_then(|own| enabled_release(state, own))
+        .and_then(|plugin_spec| enabled_release(state, plugin_spec))
     else {
         return false;
     };

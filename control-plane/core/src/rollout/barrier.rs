@@ -32,7 +32,8 @@ pub(crate) enum Judgement {
     Open(WaitingOn),
 }
 
-/// Judges one node that was dispatched under `grant` and has no verdict yet.
+/// Judges one node that was dispatched under `grant` and has no verdict yet. `joined` combines the
+/// node's entry in the step, its record in the state, and its agent's report.
 pub(crate) fn judge(
     round: &PlanningRound<'_>,
     step: &Step,
@@ -53,15 +54,7 @@ pub(crate) fn judge(
         return Judgement::Over(verdict);
     }
 
-    // Go on without a node whose Kong is down but has the change for its next start, and without
-    // one that only has files left to delete in a rollback.
-    let awaits_start = !joined.is_ephemeral()
-        && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched_at));
-    // Older members would not remember what such a node has left over.
-    if round.state.feature_level >= Level::THREE
-        && (awaits_start
-            || rescue::can_leave_files_behind(round, step, joined.node, answer, dispatched_at))
-    {
+    if can_go_on_without(round, step, joined, answer, dispatched_at) {
         return Judgement::Over(Verdict::Excused);
     }
 
@@ -83,6 +76,25 @@ pub(crate) fn judge(
     Judgement::Open(waiting)
 }
 
+/// Whether the leader may excuse the node without asking a person. It may if the node's Kong is
+/// down but has the change for its next start, or if a rollback only has files left to delete
+/// there.
+fn can_go_on_without(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    joined: &JoinedNode<'_>,
+    answer: Option<&PluginStatus>,
+    dispatched_at: Timestamp,
+) -> bool {
+    // Older members would not record that such a node may still have the plugin.
+    if round.state.feature_level < Level::THREE {
+        return false;
+    }
+    let awaits_start = !joined.is_ephemeral()
+        && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched_at));
+    awaits_start || rescue::can_leave_files_behind(round, step, joined.node, answer, dispatched_at)
+}
+
 /// Returns the verdict that the answer alone justifies, if any.
 fn judge_answer(
     step: &Step,
@@ -101,7 +113,7 @@ fn judge_answer(
             .conditions
             .iter()
             .any(|condition| condition.code == Code::PUT_BACK_DUE);
-    // A drained node is not verified, whatever it runs.
+    // A node is not finished while it is still out of its load balancer.
     let is_drained = step.kind.reloads() && status.drained;
     if is_restoring || (is_drained && answer.failure.is_none()) {
         return None;
@@ -257,7 +269,8 @@ fn explain_wait(
     // Then come problems of the whole node: its database, and its load balancer's hooks.
     let status = joined.report.map(|report| &report.status);
     let kong = status.map(|status| status.kong.state).unwrap_or_default();
-    // Files need no database, but an agent is slow while its Kong hangs.
+    // Steps that only place or delete files need no database. An outage still explains them once
+    // they are late, because a hanging Kong slows its agent down.
     let needs_database = round
         .operation
         .current_step()
@@ -278,7 +291,7 @@ fn explain_wait(
         return waiting(failure.code.clone(), failure.message.clone(), since);
     }
 
-    // An install works without a running Kong, so that is the reason only if it takes long.
+    // An install can go on while Kong is down, so it names that as the reason only after a while.
     let needs_kong =
         round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
     let (code, message) = describe_progress(node, answer, kong, needs_kong);

@@ -88,7 +88,8 @@ fn plan_writing(
     configs: &Configs,
 ) -> Option<Command> {
     let current = configs.applier.as_ref().map(|(node, _)| {
-        // An ephemeral node may be back, with a new lease, just when it is taken for silent.
+        // An ephemeral node may have reconnected and renewed its lease just as it was marked
+        // silent.
         let is_silent = state.nodes.get(node).and_then(Node::silent_since).is_some();
         // An applier that is out of touch may write until its lease has expired. One that reports
         // that its Kong is down cannot write.
@@ -130,7 +131,8 @@ fn plan_conclusion(
         return None;
     }
 
-    // A report counts only if it left out exactly the plugins that agents must leave alone now.
+    // Agents skip the configurations of suspended plugins, such as one that is being removed. A
+    // report is outdated if it skipped other plugins than those that are suspended now.
     let except = suspended_plugins(state, state.groups.get(group)?);
     let mut reports = Vec::new();
     for node in writers(state, group, configs) {
@@ -209,13 +211,20 @@ pub fn is_comparing(
 
     let mut active_writers = writers(state, group, configs)
         .filter(|node| fleet.can_write_configs(node, now) && !state.is_held(node));
-    active_writers.any(|node| {
-        report_of(state, fleet, configs, node).is_none_or(|report| match &report.waiting {
-            // An agent that has just started gets its lease with the first heartbeat.
-            Some(why) => why.code == Code::LEASE_LOST,
-            None => report.pending > 0,
-        })
+    active_writers.any(|node| match report_of(state, fleet, configs, node) {
+        Some(report) => is_making_progress(report),
+        // The node has not answered the present task yet.
+        None => true,
     })
+}
+
+/// Whether the agent has work left that it will do without help.
+fn is_making_progress(report: &ConfigReport) -> bool {
+    match &report.waiting {
+        // An agent that has just started gets its lease with the first heartbeat.
+        Some(obstacle) => obstacle.code == Code::LEASE_LOST,
+        None => report.pending > 0,
+    }
 }
 
 /// Why the newest revision is not in Kong yet, or why its watch goes on.

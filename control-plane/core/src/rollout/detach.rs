@@ -61,8 +61,8 @@ pub(crate) fn plan_entity_work(
     if step.kind == StepKind::Detach || work != EntityWork::Detach {
         return None;
     }
-    let (task, _) = applier_report(round)?;
-    let found = task.entities.len();
+    let (scan, _) = applier_report(round)?;
+    let found = scan.entities.len();
     if found == 0 {
         return None;
     }
@@ -102,11 +102,11 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // Wait for a scan under the applier's current grant. An older scan may have missed entities.
     let applier = operation.applier.as_ref()?.node.clone();
-    let Some((task, agent_report)) = applier_report(round) else {
+    let Some((scan, agent_report)) = applier_report(round) else {
         let message = format!("{applier} is scanning Kong's plugin configurations");
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
-    if let Some(obstacle) = &task.waiting {
+    if let Some(obstacle) = &scan.waiting {
         let in_files = round.state.has_configs_in_files(&operation.group);
         // kctl deletes its own entries from the file, but not while the node is held.
         if obstacle.code == Code::DECLARED_IN_FILE && in_files && round.state.is_held(&applier) {
@@ -117,13 +117,13 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         return round.wait_for(&applier, obstacle.code.clone(), obstacle.message.clone());
     }
 
-    // The scan covers only the applier's Kong.
+    // The applier's scan covers only its own Kong.
     // Data planes and other nodes' declarative files may still have the plugin.
     if let Some(late) = data_planes::find_lagging(
         round.state,
         round.fleet,
         round.now,
-        &task.late,
+        &scan.late,
         WaitUntil::Gone,
     ) {
         return wait_for_plane(round, late);
@@ -137,18 +137,18 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         return None;
     }
 
-    let unrecorded = find_unrecorded_entities(operation, task);
+    let unrecorded = find_unrecorded_entities(operation, scan);
     if !unrecorded.is_empty() {
-        return plan_recording(round, &applier, task, unrecorded);
+        return plan_recording(round, &applier, scan, unrecorded);
     }
 
     // All entities found are recorded. Wait until consecutive scans find none.
     match agent_report.empty_since {
-        Some(empty_since) if task.empty_in_a_row >= EMPTY_SCANS => {
+        Some(empty_since) if scan.empty_in_a_row >= EMPTY_SCANS => {
             plan_detach_barrier(round, empty_since)
         }
         _ => {
-            let configurations = plural::count(task.entities.len(), "plugin configuration");
+            let configurations = plural::count(scan.entities.len(), "plugin configuration");
             let message = format!("{applier} is deleting {configurations}");
             round.wait_for(&applier, Code::IN_PROGRESS, message)
         }
@@ -185,9 +185,9 @@ fn describe_declaration(round: &PlanningRound<'_>, node: &NodeId) -> String {
 /// Finds the scanned entities that the log lacks, as a map from id to "scope target".
 fn find_unrecorded_entities(
     operation: &Operation,
-    task: &EntityReport,
+    scan: &EntityReport,
 ) -> BTreeMap<String, String> {
-    task.entities
+    scan.entities
         .iter()
         .filter(|entity| !operation.entities.contains_key(&entity.id))
         .map(|entity| {
@@ -202,14 +202,14 @@ fn find_unrecorded_entities(
 fn plan_recording(
     round: &mut PlanningRound<'_>,
     applier: &NodeId,
-    task: &EntityReport,
+    scan: &EntityReport,
     unrecorded: BTreeMap<String, String>,
 ) -> Option<Command> {
     let operation = round.operation;
     if operation.rerecorded >= MAX_RERECORDED {
         return round.wait(waiting_on_recreated_entities(round, unrecorded.len()));
     }
-    let Some(saved) = task.saved else {
+    let Some(saved) = scan.saved else {
         let found = plural::count(unrecorded.len(), "plugin configuration");
         let message = format!("{applier} is saving {found} before it deletes any");
         return round.wait_for(applier, Code::IN_PROGRESS, message);
@@ -226,18 +226,7 @@ fn plan_recording(
 fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) -> Option<Command> {
     let operation = round.operation;
 
-    // Workers that poll the datastore may use a deleted entity for a while. If none was deleted,
-    // there is no wait.
-    let propagation_ms = if operation.entities.is_empty() {
-        0
-    } else {
-        round
-            .state
-            .nodes_of(&operation.group)
-            .map(|(_, record)| record.facts.propagation_ms)
-            .max()
-            .unwrap_or(0)
-    };
+    let propagation_ms = deletion_delay_ms(round);
     if round.now.since(empty_since) < propagation_ms {
         let message = format!(
             "up to {} s until no worker uses the deleted configurations any more",
@@ -257,7 +246,8 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
 
     // Ask for approval last, so that the operation pauses only when detaching is complete.
     if let Some(cause) = operation.required_approval(operation.cursor) {
-        // No reload follows that would take the configurations out of effect at once.
+        // Usually the next step reloads Kong, which drops the deleted configurations at once.
+        // Before a pause, wait until the running workers have dropped them.
         if !operation.entities.is_empty()
             && let Some(waiting) = served::check_group_propagation(round, empty_since)
         {
@@ -272,17 +262,31 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
     Some(round.advance_command(summary, None, None))
 }
 
+/// For how long the slowest node of the group may still use the deleted entities, because its
+/// workers only poll the database. Zero if the removal has deleted none.
+fn deletion_delay_ms(round: &PlanningRound<'_>) -> u64 {
+    if round.operation.entities.is_empty() {
+        return 0;
+    }
+    round
+        .state
+        .nodes_of(&round.operation.group)
+        .map(|(_, record)| record.facts.propagation_ms)
+        .max()
+        .unwrap_or(0)
+}
+
 /// Returns the wait for a scan that began after the last node dropped the plugin, and found no
 /// entity. The applier got a new grant at that moment, so any scan under its current grant is late
 /// enough.
 pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> Option<WaitingOn> {
-    let task = applier_report(round).map(|(task, _)| task);
-    let is_scan_clean = task.is_some_and(|task| task.entities.is_empty() && task.waiting.is_none());
+    let scan = applier_report(round).map(|(scan, _)| scan);
+    let is_scan_clean = scan.is_some_and(|scan| scan.entities.is_empty() && scan.waiting.is_none());
     if is_scan_clean || has_only_data_planes(round) {
         return None;
     }
 
-    let (reason, message) = match task.and_then(|task| task.waiting.as_ref()) {
+    let (reason, message) = match scan.and_then(|scan| scan.waiting.as_ref()) {
         Some(outage) if outage.code == Code::DATABASE_UNREACHABLE => {
             (outage.code.clone(), outage.message.clone())
         }
@@ -333,10 +337,10 @@ pub(crate) fn applier_report<'a>(
 ) -> Option<(&'a EntityReport, &'a AgentReport)> {
     let applier = round.operation.applier.as_ref()?;
     let report = round.current_report(&applier.node)?;
-    let task = report.status.task.as_ref()?;
-    let is_current = task.grant == applier.grant && task.operation == round.operation.id;
-    let has_result = task.scans > 0 || task.waiting.is_some();
-    (is_current && has_result).then_some((task, report))
+    let scan = report.status.task.as_ref()?;
+    let is_current = scan.grant == applier.grant && scan.operation == round.operation.id;
+    let has_result = scan.scans > 0 || scan.waiting.is_some();
+    (is_current && has_result).then_some((scan, report))
 }
 
 /// Whether the node belongs to the cluster and can work on Kong's Admin API now.
@@ -346,7 +350,7 @@ fn is_reachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 
 /// Whether the node can do the operation's entity work. Entities can be re-created only on a node
 /// that has the plugin enabled.
-fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+fn can_be_applier(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     if !is_reachable(round, node) {
         return false;
     }
@@ -371,7 +375,7 @@ fn plan_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) 
     });
     let candidates = round.state.nodes_of(&operation.group);
     let successors = match applier::choose(round.fleet, round.now, current, candidates, |node| {
-        is_able(round, node)
+        can_be_applier(round, node)
     }) {
         Choice::Keep => return None,
         Choice::AwaitLease(node) => {

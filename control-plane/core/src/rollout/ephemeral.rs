@@ -68,35 +68,56 @@ pub fn decide_arrival(
         mismatch,
         connected,
     } = newcomer;
-    let known = state.nodes.get(node);
-    let ephemeral = known.and_then(|known| known.ephemeral.as_ref());
-    // The leader before this one may have renewed the lease.
-    let leased_until = fleet
-        .busy_until(node)
-        .max(fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS));
+    let record = state.nodes.get(node);
 
-    match (mismatch, ephemeral) {
-        // Without approval, another agent may take only the name of an ephemeral node.
-        (Some(reason), None) => return Arrival::Rejected(reason),
-        // It has to wait while the former agent is connected, or may still write to Kong.
-        (Some(_), Some(_)) if connected => return Arrival::Clone(clones::fault(node)),
-        (Some(_), Some(_)) if is_applier(state, node) && now < leased_until => {
+    if let Some(reason) = mismatch {
+        // Another agent asks for the name. Without approval, it may take only the name of an
+        // ephemeral node, and only after the former agent has stopped working.
+        if !state.is_ephemeral(node) {
+            return Arrival::Rejected(reason);
+        }
+        if connected {
+            return Arrival::Clone(clones::fault(node));
+        }
+        if may_still_write_to_kong(state, fleet, now, node) {
             let message =
                 format!("the former agent of node {node} may work until its lease expires");
             return Arrival::Early(Fault::new(Code::NODE_ID_IN_USE, message));
         }
-        // The registered agent is back. It has to arrive anew if it was excused as silent, or has
-        // unwanted plugins: its Kong may have started with the spec of a lagging member.
-        (None, Some(record))
-            if record.silent_since.is_none()
-                && find_unwanted_plugins(state, node, &agent.group, &agent.plugins).is_empty() =>
-        {
-            return Arrival::Known;
+
+        /// Whether the agent that has the name may still hold the lease for a task in Kong's
+        /// database.
+        fn may_still_write_to_kong(
+            state: &ClusterState,
+            fleet: &Fleet,
+            now: Timestamp,
+            node: &NodeId,
+        ) -> bool {
+            // The former leader may have renewed the lease just before this one took over.
+            let inherited_lease_end = fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS);
+            let lease_end = fleet.busy_until(node).max(inherited_lease_end);
+            is_applier(state, node) && now < lease_end
         }
-        _ => {}
+
+        /// Whether an agent that connects again can go on with the existing record of its ephemeral
+        /// node.
+        ///
+        /// It needs a new record if operations have gone on without the silent node. The same holds
+        /// if it has unwanted plugins, for example because its Kong started with the spec of a
+        /// lagging member.
+        fn can_keep_record(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent) -> bool {
+            let Some(record) = state.nodes.get(node) else {
+                return false;
+            };
+            record.ephemeral.is_some()
+                && record.silent_since().is_none()
+                && find_unwanted_plugins(state, node, &agent.group, &agent.plugins).is_empty()
+        }
+    } else if can_keep_record(state, node, &agent) {
+        return Arrival::Known;
     }
 
-    let facts = NodeFacts::from_report(known, kong);
+    let facts = NodeFacts::from_report(record, kong);
     let change = EphemeralChange::Arrive {
         agent,
         facts,
@@ -108,7 +129,8 @@ pub fn decide_arrival(
     }))
 }
 
-/// Whether the node has a task that only one agent may work on.
+/// Whether the node is the one that changes plugin configurations in Kong, for an operation or for
+/// its group.
 fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
     let entity_appliers = state
         .live_operations()
@@ -122,8 +144,9 @@ fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
         .any(|applier| applier == node)
 }
 
-/// Excuses the nodes that are lost, and later forgets them. A node is lost only after its lease has
-/// expired, and a new leader starts both times again.
+/// Plans the commands for ephemeral nodes whose agents have stopped reporting. Such a node is first
+/// excused from operations, and forgotten after its `forget_after_ms`. A new leader counts the
+/// silence from its own election.
 pub(super) fn plan_expiry(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
     state
         .nodes
@@ -140,7 +163,8 @@ fn plan_node_expiry(
     record: &Node,
 ) -> Option<Command> {
     let ephemeral = record.ephemeral.as_ref()?;
-    // The report may be that of a former node of this name.
+    // Count from the node's arrival at the earliest: the last report may come from a former node of
+    // the same name.
     let silent_ms = now.since(fleet.last_seen(node).max(record.joined_at));
     if fleet.liveness(node, now) != Liveness::Lost || silent_ms < super::fleet::LOST_MS {
         return None;
@@ -150,17 +174,19 @@ fn plan_node_expiry(
         nonce: record.nonce.clone(),
         boot: record.boot,
     };
-    let change = match ephemeral.silent_since {
-        _ if silent_ms >= ephemeral.forget_after_ms => EphemeralChange::Forget {
+    let is_excused = ephemeral.silent_since.is_some();
+    let change = if silent_ms >= ephemeral.forget_after_ms {
+        EphemeralChange::Forget {
             start: start(),
             cause: Departure::Silent,
-        },
-        None => EphemeralChange::Excuse {
+        }
+    } else if is_excused {
+        return None;
+    } else {
+        EphemeralChange::Excuse {
             start: start(),
             is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
-        },
-        // It is excused already.
-        Some(_) => return None,
+        }
     };
     Some(Command::ChangeEphemeral {
         node: node.clone(),
@@ -168,7 +194,7 @@ fn plan_node_expiry(
     })
 }
 
-/// Why the nodes that have gone stop the operation, if they do.
+/// Returns the failure of an operation that has lost too many ephemeral nodes to go on.
 pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
     let state = round.state;
     let operation = round.operation;
@@ -189,8 +215,8 @@ pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
     if !churn::has_run_out_of_nodes(state, operation) {
         return None;
     }
-    // The remaining nodes are in no wave any more. Waiting could last for ever, because no new node
-    // has to start while they run.
+    // Any target node that is still there has failed or was excused. While it runs, nothing has to
+    // start a replacement, so waiting for a new node could last for ever.
     if state
         .staying_nodes_of(&operation.group)
         .any(|(node, _)| operation.target.includes(node))

@@ -106,7 +106,8 @@ pub fn find_reject_reason(
     known_generation: u64,
     connected: bool,
 ) -> Option<RejectReason> {
-    // A decommissioned installation needs approval, and no earlier start than the approved one.
+    // A decommissioned installation may return only after a person has approved one of its starts.
+    // A lower start number than that means that its state was restored from an old copy.
     if let Some(gone) = state
         .gone
         .get(node)
@@ -118,8 +119,8 @@ pub fn find_reject_reason(
         return (approved_boot > boot).then_some(RejectReason::RolledBack);
     }
 
-    let known = state.nodes.get(node)?;
-    if known.nonce != nonce {
+    let existing = state.nodes.get(node)?;
+    if existing.nonce != nonce {
         return Some(RejectReason::Installation);
     }
     if connected {
@@ -127,12 +128,14 @@ pub fn find_reject_reason(
         return None;
     }
 
-    // Generations only grow, so an agent that went back has lost state. What an earlier
-    // installation followed does not count.
-    let has_gone_back = known_generation > generation && known_generation > known.since.index;
-    let has_old_state = (has_gone_back || has_outdated_state(state, node, generation))
+    // Start numbers and generations only grow, so a lower one means that the agent has lost state.
+    // A generation from before this installation was accepted does not count.
+    let has_older_start = boot < existing.boot;
+    let is_generation_comparable = known_generation > existing.since.index;
+    let has_older_spec = is_generation_comparable && generation < known_generation;
+    let has_old_state = (has_older_spec || has_outdated_state(state, node, generation))
         && !Mutant::OldStateAccepted.is_planted();
-    (known.boot > boot || has_old_state).then_some(RejectReason::RolledBack)
+    (has_older_start || has_old_state).then_some(RejectReason::RolledBack)
 }
 
 impl RejectedAgent {
@@ -195,7 +198,8 @@ pub struct AgentReport {
     pub measured_at: Timestamp,
     pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
-    /// Shared: all nodes with one version of Kong have the same.
+    /// The Lua libraries that come with its Kong. Nodes with the same version of Kong share one
+    /// copy.
     pub shipped: Option<Arc<KongLibraries>>,
     /// The version that its Kong reported last, while the status has none.
     pub former_kong_version: Option<Box<str>>,
@@ -208,13 +212,14 @@ pub struct AgentBuild {
     pub version: Arc<str>,
     /// `None`: one of the two builds of 0.1.0.
     pub level: Option<Level>,
-    /// It runs in Kong's container, so it stays away only while Kong does.
+    /// The agent runs in Kong's container, so an agent that stays away means that Kong is not
+    /// running.
     pub is_supervised: bool,
 }
 
 impl AgentReport {
-    /// The agent's feature level. The builds of 0.1.0 differ only in their reports, so it is
-    /// unknown until their loop has sent one.
+    /// The agent's feature level. The two builds of 0.1.0 do not announce one, so it is inferred
+    /// from their status. It is `None` until such an agent has sent a complete status.
     pub fn level(&self) -> Option<Level> {
         if self.build.level.is_some() {
             self.build.level
@@ -280,12 +285,12 @@ impl<T: PartialEq> ReportInterner<T> {
     /// The shared copy of an equal recent report if there is one, else the given report.
     pub fn share(&mut self, report: Arc<T>) -> Arc<T> {
         for index in 0..self.0.len() {
-            if let Some(known) = self.0[index].upgrade()
-                && known == report
+            if let Some(existing) = self.0[index].upgrade()
+                && existing == report
             {
                 // The latest report is the most likely one to come again.
                 self.0.swap(0, index);
-                return known;
+                return existing;
             }
         }
         self.0.push_front(Arc::downgrade(&report));

@@ -22,6 +22,9 @@ use super::waves;
 use crate::state::model::{ClusterState, Target, has_admin_api};
 use crate::state::operation::{Operation, OperationKind, Step, StepKind, Verdict};
 
+/// The wave number of a step that does not run in waves. Waves count from 1.
+const NO_WAVE: u32 = 0;
+
 /// Steps of an install: stage and preflight everywhere, then enable in waves. Nodes without an
 /// Admin API go first, because an Admin API must not accept configuration that some node cannot
 /// run. Otherwise `nodes` keep their order.
@@ -55,8 +58,8 @@ pub fn install_after(
 
     let all_nodes = first.iter().chain(others).cloned();
     let mut steps = vec![
-        Step::new(StepKind::Stage, 0, all_nodes.clone()),
-        Step::new(StepKind::Preflight, 0, all_nodes),
+        Step::new(StepKind::Stage, NO_WAVE, all_nodes.clone()),
+        Step::new(StepKind::Preflight, NO_WAVE, all_nodes),
     ];
     // Number the waves again, because the wave of `first` shifts the others.
     for (wave, step) in (1..).zip(enable_steps) {
@@ -75,7 +78,7 @@ pub fn remove(
     nodes: &[NodeId],
     waves: &[String],
 ) -> Result<Vec<Step>, Fault> {
-    let mut steps = vec![Step::new(StepKind::Detach, 0, [])];
+    let mut steps = vec![Step::new(StepKind::Detach, NO_WAVE, [])];
     let admin_nodes = if Mutant::DisableOrderReversed.is_planted() {
         AdminNodes::Last
     } else {
@@ -83,7 +86,7 @@ pub fn remove(
     };
     let order = sort_by_admin_api(state, nodes, admin_nodes);
     steps.extend(build_waves(state, StepKind::Disable, &order, waves)?);
-    steps.push(Step::new(StepKind::Purge, 0, nodes.iter().cloned()));
+    steps.push(Step::new(StepKind::Purge, NO_WAVE, nodes.iter().cloned()));
     Ok(steps)
 }
 
@@ -94,49 +97,57 @@ pub fn rollback(operation: &Operation) -> Vec<Step> {
         operation.dispatched_nodes(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
     let mut steps = Vec::new();
     if !enabled.is_empty() {
-        steps.push(Step::new(StepKind::Restore, 0, enabled));
+        steps.push(Step::new(StepKind::Restore, NO_WAVE, enabled));
     }
-    steps.push(Step::new(StepKind::Unstage, 0, staged));
+    steps.push(Step::new(StepKind::Unstage, NO_WAVE, staged));
     steps
 }
 
 /// Steps that undo an unfinished removal, in reverse order. Nodes that may have dropped the plugin
-/// get it back, those with an Admin API last; then the entities are re-created. Empty if the
-/// removal has taken nothing away yet.
+/// get it back, and then its configurations are re-created. Empty if the removal has taken nothing
+/// away yet.
 pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<Step> {
-    // A removal that started over names a node in several waves, but restores it only once.
-    let mut seen_nodes = BTreeSet::new();
-    let mut waves: Vec<Vec<NodeId>> = Vec::new();
-    let disable_steps = operation
-        .steps
-        .iter()
-        .filter(|step| step.kind == StepKind::Disable);
-    for step in disable_steps.rev() {
-        let disabled_nodes = step
-            .nodes
-            .iter()
-            .filter(|(_, entry)| entry.grant.is_some())
-            .map(|(node, _)| node.clone());
-        let (with_admin_api, without_admin_api): (Vec<_>, Vec<_>) = disabled_nodes
-            .filter(|node| seen_nodes.insert(node.clone()))
-            .partition(|node| has_admin_api(&state.nodes, node));
-        waves.extend(
-            [without_admin_api, with_admin_api]
-                .into_iter()
-                .filter(|nodes| !nodes.is_empty()),
-        );
+    let mut steps = Vec::new();
+    for (wave, nodes) in (1..).zip(list_restore_waves(state, operation)) {
+        steps.push(Step::new(StepKind::Restore, wave, nodes));
     }
-    // The sort is stable, so it only moves the waves with an Admin API to the end.
-    waves.sort_by_key(|nodes| nodes.iter().any(|node| has_admin_api(&state.nodes, node)));
-
-    let mut steps: Vec<_> = (1..)
-        .zip(waves)
-        .map(|(wave, nodes)| Step::new(StepKind::Restore, wave, nodes))
-        .collect();
     if state.has_to_attach(operation) {
-        steps.push(Step::new(StepKind::Attach, 0, []));
+        steps.push(Step::new(StepKind::Attach, NO_WAVE, []));
     }
     steps
+}
+
+/// Groups the nodes that were told to drop the plugin into waves: those of the removal in reverse
+/// order, but with all nodes that have an Admin API last.
+fn list_restore_waves(state: &ClusterState, removal: &Operation) -> Vec<Vec<NodeId>> {
+    // A removal that started over names a node in several waves, but restores it only once.
+    let mut seen_nodes = BTreeSet::new();
+    let mut waves = Vec::new();
+    let mut admin_waves = Vec::new();
+    for step in removal.steps.iter().rev() {
+        if step.kind != StepKind::Disable {
+            continue;
+        }
+        let mut admin_nodes = Vec::new();
+        let mut other_nodes = Vec::new();
+        for (node, entry) in step.entries() {
+            let was_dispatched = entry.grant.is_some();
+            if !was_dispatched || !seen_nodes.insert(node) {
+                continue;
+            }
+            if has_admin_api(&state.nodes, node) {
+                admin_nodes.push(node.clone());
+            } else {
+                other_nodes.push(node.clone());
+            }
+        }
+        waves.push(other_nodes);
+        admin_waves.push(admin_nodes);
+    }
+
+    waves.extend(admin_waves);
+    waves.retain(|nodes| !nodes.is_empty());
+    waves
 }
 
 /// Steps that abort an operation.
@@ -175,8 +186,9 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
     steps
 }
 
-/// Steps after an entity appeared behind the detach barrier: the whole removal again. Nodes that
-/// have already dropped the plugin only prove it again; they do not reload.
+/// Steps that repeat the whole removal, because a configuration of the plugin has appeared after
+/// the detach step. Nodes that have already dropped the plugin only report that again, without a
+/// reload.
 pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     let mut nodes: BTreeSet<_> = operation.nodes();
     if operation.target == Target::AllNodes {
@@ -192,9 +204,9 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     // parsing.
     remove(state, &nodes, &waves).unwrap_or_else(|_| {
         vec![
-            Step::new(StepKind::Detach, 0, []),
+            Step::new(StepKind::Detach, NO_WAVE, []),
             Step::new(StepKind::Disable, 1, nodes.iter().cloned()),
-            Step::new(StepKind::Purge, 0, nodes.iter().cloned()),
+            Step::new(StepKind::Purge, NO_WAVE, nodes.iter().cloned()),
         ]
     })
 }
@@ -220,8 +232,8 @@ fn sort_by_admin_api(
     order
 }
 
-/// Nodes of a wave act in any order. So no wave mixes nodes with and without an Admin API: there is
-/// a barrier between the two kinds.
+/// Splits `nodes` into steps of the sizes in `waves`. A wave that would have nodes both with and
+/// without an Admin API is split further, because the nodes of one step act in any order.
 fn build_waves(
     state: &ClusterState,
     kind: StepKind,

@@ -1,8 +1,8 @@
 //! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25).
 //!
-//! Kong's workers take a while to use an entity that was written, and no API tells when they do. So
-//! the leader waits for as long as Kong's settings allow, also for idle nodes: their next request
-//! may come at any moment.
+//! Kong's workers take a while to use a plugin configuration (an *entity*) after it was written,
+//! and no API tells when they do. So the leader waits for the longest delay that Kong's settings
+//! allow. It does so for idle nodes too, because their next request may come at any moment.
 //!
 //! After its last step, an operation may also be *finishing*: the nodes that write the managed
 //! configurations of its plugin compare them with Kong once more. The operation waits for that, and
@@ -29,6 +29,9 @@ use crate::state::operation::{OperationKind, StepKind};
 /// again after a reload.
 const UPGRADE_DEADLINE_MS: u64 = 60_000;
 
+/// Takes the place of an id if it is unknown which configurations are unserved.
+const UNKNOWN_CONFIGS: &str = "";
+
 /// Returns the wait until all workers use the entities that were written at `written_at`. The
 /// `writer` node need not poll the database for them.
 pub(super) fn check_propagation(
@@ -39,16 +42,24 @@ pub(super) fn check_propagation(
     writer: Option<&NodeId>,
     written_at: Timestamp,
 ) -> Option<WaitingOn> {
-    let delays = state.nodes_of(group).filter_map(|(node, _)| {
-        let kong = &fleet.status(node)?.kong;
+    // Each running Kong first polls its database, and then its workers rebuild their plugins. The
+    // slowest Kong decides.
+    let mut delay_ms: u64 = 0;
+    for (node, _) in state.nodes_of(group) {
+        let Some(status) = fleet.status(node) else {
+            continue;
+        };
+        let kong = &status.kong;
+        if kong.state != KongState::Running {
+            continue;
+        }
         let poll_ms = if writer == Some(node) {
             0
         } else {
             kong.poll_ms
         };
-        (kong.state == KongState::Running).then_some(poll_ms.saturating_add(kong.rebuild_ms))
-    });
-    let delay_ms = delays.max().unwrap_or_default();
+        delay_ms = delay_ms.max(poll_ms.saturating_add(kong.rebuild_ms));
+    }
     if now.since(written_at) >= delay_ms {
         return None;
     }
@@ -68,7 +79,8 @@ pub(super) fn check_group_propagation(
     written_at: Timestamp,
 ) -> Option<WaitingOn> {
     let group = &round.operation.group;
-    // Appliers can change, so the writer is certain only in a group of one.
+    // The task of writing can move between nodes, so the writer is certain only if the group has a
+    // single node.
     let mut nodes = round.state.nodes_of(group).map(|(node, _)| node);
     let only_node = match (nodes.next(), nodes.next()) {
         (Some(node), None) => Some(node),
@@ -136,8 +148,7 @@ fn collect_unserved(
                     since: operation.last_progress_at(),
                 });
             }
-            // The empty id says that it is unknown which configurations are missing.
-            unserved.insert(String::new(), obstacle);
+            unserved.insert(UNKNOWN_CONFIGS.to_owned(), obstacle);
         } else if let Some(report) = report {
             unserved.extend(find_refused_configs(round, report));
         }
@@ -153,15 +164,12 @@ fn find_obstacle(
     report: Option<&ConfigReport>,
 ) -> Option<Failure> {
     let PlanningRound {
-        state,
-        fleet,
-        now,
-        operation,
-        ..
+        state, fleet, now, ..
     } = *round;
 
     if !fleet.can_write_configs(node, now) && fleet.liveness(node, now) != Liveness::Unknown {
-        // A database has the entities without this node, and an ephemeral node may have gone.
+        // An unreachable node matters only if it has its own declarative file: a database keeps the
+        // entities without it. An ephemeral node may simply have ended.
         let is_needed = group.configs.in_files && !state.is_ephemeral(node);
         let message = format!(
             "{node} cannot write the configurations, because its agent or its Kong does not answer"
@@ -175,8 +183,21 @@ fn find_obstacle(
         return Some(reported_wait.unwrap_or(Failure::new(Code::IN_PROGRESS, message)));
     };
 
-    // Data planes of other groups get the release from another operation, and may reject the
-    // configurations until then.
+    find_lagging_data_plane(round, report).or_else(|| find_unpropagated_write(round, node, report))
+}
+
+/// Describes a data plane that got the operation's release, but lacks the configurations.
+///
+/// Other data planes do not count. They get the release from another operation, and may reject the
+/// configurations until then.
+fn find_lagging_data_plane(round: &PlanningRound<'_>, report: &ConfigReport) -> Option<Failure> {
+    let PlanningRound {
+        state,
+        fleet,
+        now,
+        operation,
+        ..
+    } = *round;
     for late in &report.late {
         if let Some(plane) =
             data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
@@ -188,10 +209,18 @@ fn find_obstacle(
         }
     }
 
-    // If the node had to write anything, the workers need time to get it.
+    None
+}
+
+/// Describes the wait for Kong's workers, if `node` has written configurations only moments ago.
+fn find_unpropagated_write(
+    round: &PlanningRound<'_>,
+    node: &NodeId,
+    report: &ConfigReport,
+) -> Option<Failure> {
     let node_time = report.healed.as_ref()?.at;
     // The time of that write is on the node's clock.
-    let written_at = NodeTraffic::of(fleet, node)
+    let written_at = NodeTraffic::of(round.fleet, node)
         .map_or(node_time, |traffic| traffic.uncapped_leader_time(node_time));
     check_group_propagation(round, written_at)
         .map(|waiting| Failure::new(waiting.reason, waiting.message))

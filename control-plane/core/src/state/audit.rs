@@ -25,7 +25,7 @@ use super::model::ClusterState;
 use super::operation::{Operation, Verdict};
 pub use super::stored::audit::Audit;
 
-/// How many records the state keeps; about as many as a person reads.
+/// How many of the newest records the state keeps.
 pub const KEPT: usize = 2_000;
 /// The author of changes that the control plane decides by itself.
 pub const CONTROL_PLANE: &str = "control-plane";
@@ -64,17 +64,17 @@ impl AuditDraft {
 const MIN_INTERNED_LENGTH: usize = 256;
 
 impl Audit {
-    /// The copy of the same text in an earlier record, if there is one. Lists of all nodes repeat
-    /// in every operation.
+    /// Saves memory by reusing an earlier record's copy of the same text, if there is one. Long
+    /// lists of nodes repeat in every operation.
     fn intern_detail(&self, detail: Arc<str>) -> Arc<str> {
         if detail.len() < MIN_INTERNED_LENGTH {
             return detail;
         }
-        let known = self
+        let existing = self
             .recent
             .iter()
             .rfind(|record| record.detail.len() == detail.len() && record.detail == detail);
-        known.map_or(detail, |record| record.detail.clone())
+        existing.map_or(detail, |record| record.detail.clone())
     }
 
     /// Makes decoded records share one copy of each text.
@@ -188,8 +188,8 @@ fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     Some(draft)
 }
 
-/// Whether the node is ephemeral and arrived after the operation began. An operation that waits for
-/// days meets any number of such nodes.
+/// Whether the node is ephemeral and arrived after the operation began. The progress of such nodes
+/// gets no records, because an operation that waits for days can meet any number of them.
 fn has_arrived_during(state: &ClusterState, operation: &OperationId, node: &NodeId) -> bool {
     let Some(record) = state.nodes.get(node) else {
         return false;
@@ -221,7 +221,8 @@ fn is_churn(state: &ClusterState, command: &Command) -> bool {
         } => verdicts.iter().all(|(node, verdict)| {
             *verdict == Verdict::Verified && has_arrived_during(state, operation, node)
         }),
-        // Every new node writes a file of its own.
+        // Each new node writes the configurations into its declarative file, which counts as
+        // healing.
         Command::RecordHealed { group, node, .. } => {
             state.is_ephemeral(node) && state.has_configs_in_files(group)
         }
@@ -247,11 +248,11 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
             facts,
         } => {
             // The field that differs most often comes first.
-            state.nodes.get(node).is_some_and(|known| {
-                known.boot == *boot
-                    && known.facts == *facts
-                    && known.nonce == *nonce
-                    && known.group == *group
+            state.nodes.get(node).is_some_and(|existing| {
+                existing.boot == *boot
+                    && existing.facts == *facts
+                    && existing.nonce == *nonce
+                    && existing.group == *group
             })
         }
         Command::Pin {
@@ -269,7 +270,7 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
                 .unwrap_or_default();
             revisions
                 .iter()
-                .any(|known| known.request == revision.request)
+                .any(|existing| existing.request == revision.request)
         }
         Command::AdmitMember { id, .. } => state.members.contains_key(id),
         Command::DismissMember { id, .. } => state

@@ -45,9 +45,10 @@ pub fn ensure_same_content(
     }
 }
 
-/// A module that keeps one Kong from loading both releases. Every plugin in a Kong sees modules
-/// outside of the plugins' own directories, so two plugins may bring the same module only with
-/// equal content.
+/// Finds the path of a Lua module that keeps one Kong from loading both releases.
+///
+/// A release may bring modules outside of its plugin's directory (`extras`). All plugins in a Kong
+/// share those, so two releases may bring the same module only with equal content.
 pub fn find_conflict<'a>(one: &'a Release, other: &'a Release) -> Option<&'a str> {
     let module = find_differing_module(one, other)
         .or_else(|| find_module_inside(one, &other.plugin))
@@ -141,12 +142,12 @@ pub fn ensure_signed(
     let Some(keys) = state.groups.get(group).map(|group| &group.signers) else {
         return Ok(());
     };
-    let known = state
+    let stored_signatures = state
         .releases
         .get(digest)
         .into_iter()
         .flat_map(|release| &release.signatures);
-    let mut signatures: Vec<_> = known.map(String::as_str).collect();
+    let mut signatures: Vec<_> = stored_signatures.map(String::as_str).collect();
     if !new_signature.is_empty() {
         signatures.push(new_signature);
     }
@@ -175,26 +176,32 @@ pub(super) fn register_release(
         digest: release.digest.to_string(),
     };
 
-    // Below level 3, a new signature may displace a known one. Old logs must replay that way.
-    let keeps_known_signatures = state.feature_level >= Level::THREE;
-    let mut signatures = release.signatures.clone();
-    if keeps_known_signatures {
-        signatures.retain(|signature| has_room_for_signature(state, &release, signature));
+    // A release has limited room for signatures. From feature level 3, a new signature that does
+    // not fit is dropped. Below that, it may evict a stored one, and old logs must replay that way.
+    let evicts_signatures = state.feature_level < Level::THREE;
+    let mut new_signatures = release.signatures.clone();
+    if !evicts_signatures {
+        new_signatures.retain(|signature| has_room_for_signature(state, &release, signature));
     }
 
-    // The same bytes under another version keep the first version: a release is its content.
-    let known = state.releases.entry(release.digest).or_insert(Release {
+    fn evict_excess_signatures(release: &mut Release) {
+        while release.signatures.len() > signature::MAX_KEYS_OR_SIGNATURES {
+            release.signatures.pop_first();
+        }
+    }
+
+    // If the same files were registered before, even under another version, that record stays.
+    let stored = state.releases.entry(release.digest).or_insert(Release {
         registered_at: at.proposed_at,
         retained: false,
         ..release
     });
-    if !signatures.is_subset(&known.signatures) {
-        known.signatures.extend(signatures);
-        while !keeps_known_signatures && known.signatures.len() > signature::MAX_KEYS_OR_SIGNATURES
-        {
-            known.signatures.pop_first();
+    if !new_signatures.is_subset(&stored.signatures) {
+        stored.signatures.extend(new_signatures);
+        if evicts_signatures {
+            evict_excess_signatures(stored);
         }
-        // They are part of the specs of nodes that have the release.
+        // Signatures are part of the specs of the nodes that have the release.
         state.generation = at.index;
     }
     Ok(vec![event])
@@ -205,20 +212,24 @@ pub(super) fn register_release(
 /// Operators of every group can add signatures, so a new one never replaces a known one. Beyond the
 /// limit, there is room only for the first signature by a key that some group accepts.
 fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature: &str) -> bool {
-    let Some(known) = state
+    let Some(stored_signatures) = state
         .releases
         .get(&release.digest)
-        .map(|known| &known.signatures)
+        .map(|stored| &stored.signatures)
     else {
         return true;
     };
-    if known.len() < signature::MAX_KEYS_OR_SIGNATURES {
+    if stored_signatures.len() < signature::MAX_KEYS_OR_SIGNATURES {
         return true;
     }
     let mut accepted_keys = state.groups.values().flat_map(|group| &group.signers);
     accepted_keys.any(|key| {
         is_signed_by(release, key, vec![new_signature])
-            && !is_signed_by(release, key, known.iter().map(String::as_str).collect())
+            && !is_signed_by(
+                release,
+                key,
+                stored_signatures.iter().map(String::as_str).collect(),
+            )
     })
 }
 

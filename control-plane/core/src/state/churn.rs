@@ -1,6 +1,10 @@
 //! Adjusts running operations when *ephemeral* nodes, such as pods, come and go (*churn*).
 //!
-//! A node that has gone proves nothing: the new release may have killed it. So
+//! An operation is a list of steps, each with an *entry* for each of its nodes. A *wave* is a step
+//! that enables the release on some nodes, and a *barrier* is the check that ends a step.
+//!
+//! The new release may be what killed a node, so a node that has gone must not count as evidence
+//! that the release works. Therefore
 //!
 //! - its entries leave the open steps,
 //! - it counts as *vanished* if it ended unexpectedly after it was told to load the release,
@@ -18,7 +22,7 @@ use kctl_shared::operation_id::OperationId;
 use super::command::LogStamp;
 use super::maintenance;
 use super::model::{ClusterState, Node};
-use super::operation::{Excuse, Operation, OperationKind, Phase, StepKind, Verdict};
+use super::operation::{Excuse, Operation, OperationKind, Phase, Step, StepKind, Verdict};
 pub use super::stored::churn::{Churn, Departure};
 
 /// Takes the node out of the operations of its group. Does nothing for an unknown node.
@@ -87,11 +91,10 @@ pub(super) fn record_arrival(state: &mut ClusterState, node: &NodeId) {
     }
 }
 
-/// Gives nodes to the installs whose current step has lost all of its own. Follows every command,
-/// because steps become current and lose nodes in many ways.
+/// Refills the current step of each install that has lost all nodes of that step. `apply` calls
+/// this after every command, because many commands can empty a step or make an empty one current.
 ///
-/// The waves of a removal stay as they are: their order protects the final scan, which needs a live
-/// node anyway.
+/// Removals are not refilled, because the order of their waves must not change.
 pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
     let plugins = state
         .groups
@@ -108,39 +111,50 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
         let Some((current, later)) = operation.steps[operation.cursor..].split_first_mut() else {
             continue;
         };
-        let mut waves = later
-            .iter_mut()
-            .filter(|step| step.kind == StepKind::Enable);
 
-        // Staging and the preflight are for all nodes, so they get every node that still waits for
-        // a wave.
         if current.kind != StepKind::Enable {
-            let open_entries = waves.flat_map(|wave| {
-                wave.nodes
-                    .iter()
-                    .filter(|(_, entry)| entry.verdict.is_none())
-            });
-            current
-                .nodes
-                .extend(open_entries.map(|(node, entry)| (node.clone(), entry.clone())));
-            continue;
-        }
-
-        // A wave takes one node away from a later wave.
-        let next = waves.find_map(|wave| {
-            let (node, _) = wave.open_nodes().next()?;
-            let node = node.clone();
-            wave.nodes.remove_entry(&node)
-        });
-        if let Some((node, entry)) = next {
-            current.nodes.insert(node, entry);
-            // An approval was for the nodes that have gone.
+            // Staging and the preflight are for all nodes.
+            copy_waiting_nodes(later, current);
+        } else if move_one_waiting_node(later, current) {
+            // If a person has approved this wave, that was for the nodes that have gone.
             operation.interventions.promoted = None;
             // The nodes of the first wave have another kind of preflight, so this node's spec may
             // change.
             state.generation = at.index;
         }
     }
+}
+
+/// Adds to `step` all nodes that wait in the waves of `later_steps`. They stay in those waves too.
+fn copy_waiting_nodes(later_steps: &[Step], step: &mut Step) {
+    for wave in later_steps
+        .iter()
+        .filter(|later| later.kind == StepKind::Enable)
+    {
+        for (node, entry) in &wave.nodes {
+            if entry.verdict.is_none() {
+                step.nodes.insert(node.clone(), entry.clone());
+            }
+        }
+    }
+}
+
+/// Moves the first node that waits in a wave of `later_steps` into `empty_wave`. Returns whether
+/// there was such a node.
+fn move_one_waiting_node(later_steps: &mut [Step], empty_wave: &mut Step) -> bool {
+    for wave in later_steps
+        .iter_mut()
+        .filter(|later| later.kind == StepKind::Enable)
+    {
+        let waiting_node = wave.open_nodes().next().map(|(node, _)| node.clone());
+        if let Some(node) = waiting_node
+            && let Some(entry) = wave.nodes.remove(&node)
+        {
+            empty_wave.nodes.insert(node, entry);
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether the operation is an install among ephemeral nodes, and its current step has no node but
@@ -171,7 +185,8 @@ pub(crate) fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) 
             .any(|(node, record)| is_verified(operation, StepKind::Enable, node, record))
 }
 
-/// Whether the node was verified in a step of this kind since it arrived.
+/// Whether the node was verified in a step of this kind since it arrived. An entry's `grant` and
+/// the node's `since` are both log positions, so they show which came first.
 fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &Node) -> bool {
     operation
         .steps_of(kind)
@@ -179,9 +194,11 @@ fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &No
         .any(|entry| entry.verdict == Some(Verdict::Verified) && entry.grant > Some(record.since))
 }
 
-/// Records the silent nodes that a successful operation has not reached. A node that may still
-/// serve is excused, which makes the result partial. An *absent* one, which has probably ended, is
-/// only named.
+/// Records in a successful operation the ephemeral nodes that it missed because their agents had
+/// stopped reporting.
+///
+/// If the Kong of such a node may still serve, the node is excused, which makes the result partial.
+/// If it has probably ended (the node is *absent*), the operation only lists the node.
 pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get_mut(id) else {
         return;

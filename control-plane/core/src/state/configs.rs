@@ -53,15 +53,15 @@ pub(super) fn set(
     // Recognize a retry before checking the number: its own first try has already taken that
     // number.
     let configs = &mut record.configs;
-    if let Some(known) = configs
+    if let Some(earlier) = configs
         .revisions
         .iter()
-        .find(|known| known.request.id == revision.request.id)
+        .find(|earlier| earlier.request.id == revision.request.id)
     {
-        return if known.request == revision.request {
+        return if earlier.request == revision.request {
             Ok(vec![Event::ConfigsSet {
                 group: group.clone(),
-                revision: known.number,
+                revision: earlier.number,
             }])
         } else {
             let message = format!(
@@ -114,14 +114,16 @@ pub(super) fn assign(
         .nodes
         .get(&node)
         .is_some_and(|record| record.group == *group && record.facts.has_admin_api);
-    let record = state.groups.get_mut(group).filter(|record| {
-        let current_grant = record.configs.applier.as_ref().map(|(_, grant)| *grant);
-        is_eligible && current_grant == replaces
-    });
-    let Some(record) = record else {
-        let message = format!("node {node} cannot write the configurations of group {group}");
-        return Err(outdated(message));
+    let superseded = || {
+        outdated(format!(
+            "node {node} cannot write the configurations of group {group}"
+        ))
     };
+    let record = state.groups.get_mut(group).ok_or_else(superseded)?;
+    let current_grant = record.configs.applier.as_ref().map(|(_, grant)| *grant);
+    if !is_eligible || current_grant != replaces {
+        return Err(superseded());
+    }
 
     record.configs.applier = Some((node.clone(), at.grant()));
     state.generation = at.index;
@@ -165,7 +167,8 @@ pub(super) fn conclude(
         watch.written_at = Some(at.proposed_at);
     }
     if let Some((_, grant)) = &mut configs.applier {
-        // A new grant revokes the task that writes, so what others change from now on stays.
+        // The new grant revokes the task to write, so that an agent with the old grant cannot
+        // overwrite later changes in Kong.
         *grant = at.grant();
     }
     state.generation = at.index;
@@ -186,16 +189,22 @@ pub(super) fn conclude_watch(
     revision: u32,
     outcome: WatchOutcome,
 ) -> Result<Vec<Event>, Rejection> {
-    let newest = state
-        .groups
-        .get_mut(group)
-        .and_then(|group| group.configs.revisions.last_mut())
-        .filter(|newest| newest.number == revision && can_record_outcome(newest, &outcome));
-    let Some(watch) = newest.and_then(|newest| newest.watch.as_mut()) else {
-        return Err(outdated(format!(
+    let not_watched = || {
+        outdated(format!(
             "revision {revision} of group {group} is not being watched"
-        )));
+        ))
     };
+    let record = state.groups.get_mut(group).ok_or_else(not_watched)?;
+    let newest = record
+        .configs
+        .revisions
+        .last_mut()
+        .ok_or_else(not_watched)?;
+    if newest.number != revision || !can_record_outcome(newest, &outcome) {
+        return Err(not_watched());
+    }
+
+    let watch = newest.watch.as_mut().ok_or_else(not_watched)?;
     watch.outcome = Some(outcome);
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),

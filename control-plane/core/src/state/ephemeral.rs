@@ -1,6 +1,10 @@
 //! Applies the arrival, silence and departure of *ephemeral* nodes: containers and autoscaled
 //! machines, which come and go without a person.
 //!
+//! An ephemeral node *arrives* when its agent first connects, is *silent* once the leader stops
+//! hearing from it, and is finally *forgotten*. Different machines may use one name over time, so
+//! an [`AgentStart`] names the agent's installation (`nonce`) and the number of its start (`boot`).
+//!
 //! A node that arrives gets a new record, which replaces any earlier record of its name. If it has
 //! plugins that the group lacks, they become *leftovers*, which its agent has to remove.
 //!
@@ -47,11 +51,11 @@ pub(super) fn change(
             facts,
             replaces,
         } => {
-            check_arrival(state, &node, &agent, replaces)?;
+            ensure_may_take_name(state, &node, &agent, replaces)?;
             arrive(state, at, &node, agent, facts);
         }
         EphemeralChange::Excuse { start, is_absent } => {
-            check_start(state, &node, &start)?;
+            ensure_start_is_registered(state, &node, &start)?;
             churn::record_departure(state, at, &node, Departure::Silent);
             if let Some(ephemeral) = state
                 .nodes
@@ -63,7 +67,7 @@ pub(super) fn change(
             }
         }
         EphemeralChange::Forget { start, cause } => {
-            check_start(state, &node, &start)?;
+            ensure_start_is_registered(state, &node, &start)?;
             forget(state, at, &node, cause);
         }
     }
@@ -94,13 +98,17 @@ fn forget(state: &mut ClusterState, at: LogStamp, node: &NodeId, cause: Departur
 }
 
 /// Rejects a decision about a node whose agent has started again since, or was replaced.
-fn check_start(state: &ClusterState, node: &NodeId, start: &AgentStart) -> Result<(), Rejection> {
-    let known = state
+fn ensure_start_is_registered(
+    state: &ClusterState,
+    node: &NodeId,
+    start: &AgentStart,
+) -> Result<(), Rejection> {
+    let record = state
         .nodes
         .get(node)
-        .filter(|known| known.ephemeral.is_some());
-    let is_registered = known.is_some_and(|known| {
-        let is_latest_start = known.nonce == start.nonce && known.boot <= start.boot;
+        .filter(|record| record.ephemeral.is_some());
+    let is_registered = record.is_some_and(|record| {
+        let is_latest_start = record.nonce == start.nonce && record.boot <= start.boot;
         is_latest_start || Mutant::StaleGoodbyeCounts.is_planted()
     });
     if is_registered {
@@ -113,7 +121,7 @@ fn check_start(state: &ClusterState, node: &NodeId, start: &AgentStart) -> Resul
 
 /// Checks that the agent may take the name. `replaces` identifies the record that the leader saw
 /// under this name.
-fn check_arrival(
+fn ensure_may_take_name(
     state: &ClusterState,
     node: &NodeId,
     agent: &EphemeralAgent,
@@ -125,14 +133,14 @@ fn check_arrival(
     }
     registration::ensure_not_decommissioned(state, node, &agent.start.nonce)?;
 
-    let Some(known) = state.nodes.get(node) else {
+    let Some(record) = state.nodes.get(node) else {
         return Ok(());
     };
     // Another installation never takes the name of a permanent node without approval.
-    if known.ephemeral.is_none() && known.nonce != agent.start.nonce {
+    if record.ephemeral.is_none() && record.nonce != agent.start.nonce {
         return Err(registration::node_id_in_use(node));
     }
-    registration::check_group(node, known, &agent.group)
+    registration::check_group(node, record, &agent.group)
 }
 
 /// Replaces the node's record, adds the node to running operations, and notes its leftovers.
@@ -162,7 +170,7 @@ fn arrive(
         silent_since: None,
         is_absent: false,
     });
-    // The same installation keeps what people have decided about it.
+    // If the same installation returns, its hold and its decommissioning still apply.
     if let Some(former) = former {
         record.hold = former.hold;
         record.leaving = former.leaving;
@@ -214,8 +222,8 @@ fn is_being_removed(
     })
 }
 
-/// Lets the agent arrive in a partial copy of the state. That gives the plugins of a node that is
-/// not registered.
+/// Returns a partial copy of the state in which the agent has arrived. `boot_spec` uses it to
+/// compute the spec of a node that is not registered yet.
 pub(crate) fn simulate_arrival(
     state: &ClusterState,
     node: &NodeId,

@@ -21,35 +21,24 @@ use super::model::{ClusterState, Group};
 use super::operation::{Operation, Step, StepKind, Verdict};
 use super::rejections::outdated;
 
-/// Remembers leftovers after `operation` removed its plugin from the group. `leaving`: nodes that
-/// were not waited for.
-pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation, leaving: Vec<NodeId>) {
-    let mut nodes = leaving;
+/// Records which nodes may still have the plugin that `operation` has just taken out of the group.
+/// `leaving_nodes` are the leaving or silent nodes, for which no step has waited.
+pub(super) fn record(
+    group: &mut Group,
+    at: LogStamp,
+    operation: &Operation,
+    leaving_nodes: Vec<NodeId>,
+) {
+    let mut nodes = leaving_nodes;
+    nodes.extend(find_excused_nodes(operation));
 
-    // A rollback may also go on without a node that has not deleted its files, and records no
-    // excuse then.
-    let nodes_with_files = operation
-        .steps_of(StepKind::Unstage)
-        .flat_map(Step::entries)
-        .filter(|(_, entry)| entry.verdict == Some(Verdict::Excused))
-        .map(|(node, _)| node);
-    let excused_nodes = operation
-        .interventions
-        .excused
-        .keys()
-        .chain(nodes_with_files);
-    nodes.extend(
-        excused_nodes
-            .filter(|node| !operation.has_departed(node))
-            .cloned(),
-    );
-
-    // A node that arrived meanwhile may have failed to drop the plugin while it was in use. The new
-    // grant lets it try again.
-    if operation.churn.is_some()
-        && let Some(known) = group.leftovers.get(&operation.plugin)
+    // An ephemeral node that arrived during the operation may have this leftover already. Its agent
+    // may have failed to remove the plugin while it was in use, and tries again under a new grant.
+    let has_met_ephemeral_nodes = operation.churn.is_some();
+    if has_met_ephemeral_nodes
+        && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
     {
-        nodes.extend(known.keys().cloned());
+        nodes.extend(earlier_leftovers.keys().cloned());
     }
 
     if !nodes.is_empty() {
@@ -58,7 +47,26 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation, lea
     }
 }
 
-/// Drops leftovers of the plugin on the targets of `operation`, whose result replaces them.
+/// Finds the nodes that the operation went on without, except ephemeral nodes that have gone.
+fn find_excused_nodes(operation: &Operation) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = operation.interventions.excused.keys().cloned().collect();
+
+    // The leader may end a rollback before a node has deleted its files. Such an excuse is only a
+    // verdict in the step, and is missing from `interventions`.
+    for (node, entry) in operation
+        .steps_of(StepKind::Unstage)
+        .flat_map(Step::entries)
+    {
+        if entry.verdict == Some(Verdict::Excused) {
+            nodes.push(node.clone());
+        }
+    }
+
+    nodes.retain(|node| !operation.has_departed(node));
+    nodes
+}
+
+/// Forgets the plugin's leftovers on the nodes where `operation` has just installed it again.
 pub(super) fn supersede(group: &mut Group, operation: &Operation) {
     if let Some(nodes) = group.leftovers.get_mut(&operation.plugin) {
         nodes.retain(|node, _| !operation.target.includes(node));
@@ -71,8 +79,10 @@ pub(super) fn supersede(group: &mut Group, operation: &Operation) {
 /// How many nodes search for leftover configurations, so that one of them may be away.
 const SCANNERS: usize = 2;
 
-/// The search task of `node`, if it is one of the first [`SCANNERS`] nodes with an Admin API.
-/// Excused nodes come last.
+/// The task to search Kong for configurations of a leftover plugin, if `node` should do that.
+///
+/// The first [`SCANNERS`] nodes with an Admin API get the task. Nodes that have the leftover
+/// themselves are chosen last.
 pub(crate) fn scan_task(
     state: &ClusterState,
     name: &GroupName,
@@ -80,7 +90,7 @@ pub(crate) fn scan_task(
     node: &NodeId,
 ) -> Option<EntityTask> {
     // A node has only one task, so take the first leftover that the group has not installed again.
-    let (plugin, excused) = group
+    let (plugin, leftover_nodes) = group
         .leftovers
         .iter()
         .find(|(plugin, _)| !group.plugins.contains_key(*plugin))?;
@@ -91,8 +101,8 @@ pub(crate) fn scan_task(
             .filter(|(_, record)| record.facts.has_admin_api)
             .map(|(id, _)| id)
     };
-    let preferred = admin_nodes().filter(|id| !excused.contains_key(*id));
-    let fallback = admin_nodes().filter(|id| excused.contains_key(*id));
+    let preferred = admin_nodes().filter(|id| !leftover_nodes.contains_key(*id));
+    let fallback = admin_nodes().filter(|id| leftover_nodes.contains_key(*id));
     // This runs for every node of the group, so it must not walk further than the last scanner.
     let mut scanners = preferred.chain(fallback).take(SCANNERS);
     if !scanners.any(|id| id == node) {
@@ -100,7 +110,8 @@ pub(crate) fn scan_task(
     }
 
     Some(EntityTask {
-        grant: excused.values().copied().max()?,
+        grant: leftover_nodes.values().copied().max()?,
+        // The task belongs to no operation.
         operation: OperationId::default(),
         plugin: plugin.clone(),
         delete: BTreeSet::new(),
@@ -109,21 +120,25 @@ pub(crate) fn scan_task(
     })
 }
 
-/// How many of Kong's plugin configurations refer to a leftover plugin, according to `report`.
+/// The leftover plugin that `report` is about, and how many configurations of it the scan found.
+/// Returns `None` if it found none, if the report is outdated, or if the group has the plugin
+/// again.
 pub(crate) fn count_references<'a>(
     group: &'a Group,
     report: &EntityReport,
 ) -> Option<(&'a PluginName, usize)> {
-    let (plugin, excused) = group.leftovers.get_key_value(report.plugin.as_ref()?)?;
-    let is_current = excused.values().any(|grant| *grant == report.grant);
+    let (plugin, leftover_nodes) = group.leftovers.get_key_value(report.plugin.as_ref()?)?;
+    let is_current = leftover_nodes.values().any(|grant| *grant == report.grant);
     if !is_current || report.entities.is_empty() || group.plugins.contains_key(plugin) {
         return None;
     }
     Some((plugin, report.entities.len()))
 }
 
-/// Forgets a leftover that its node has removed. If `answer` is given, it must be the leftover's
-/// grant.
+/// Forgets a leftover that its node has removed.
+///
+/// For an ephemeral node, `answer` is the grant that its report quoted. That must still be the
+/// leftover's grant, or the report came from a former node of the same name.
 pub(super) fn forget(
     state: &mut ClusterState,
     at: LogStamp,

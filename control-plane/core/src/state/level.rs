@@ -24,8 +24,8 @@ impl ClusterState {
         }
     }
 
-    /// The level that all members are known to support. Level 2 was never recorded, but its data
-    /// proves it.
+    /// The level that all members are known to support. Members of level 2 did not store their
+    /// level, so it is inferred from data that level 1 does not have.
     pub fn level(&self) -> Level {
         if self.feature_level > Level::TWO {
             return self.feature_level;

@@ -111,7 +111,8 @@ fn is_start_visible_in_specs(state: &ClusterState, operation: &Operation) -> boo
     let Some(group) = state.groups.get(&operation.group) else {
         return false;
     };
-    // The search for the configurations of a leftover ends.
+    // If an earlier removal left the plugin on some nodes, agents have been searching Kong for its
+    // configurations. That task ends now.
     let was_leftover = group.leftovers.contains_key(&operation.plugin);
     // Agents leave the managed configurations of a plugin alone while it is being removed.
     let has_managed_configs = group.configs.current().is_some();
@@ -190,7 +191,8 @@ fn validate_releases(
     }
     if operation.kind != OperationKind::Remove {
         catalogue::ensure_no_conflict(state, group, &operation.release, companions)?;
-        catalogue::ensure_signed(state, group, plugin, &operation.release, "")?;
+        let no_new_signature = "";
+        catalogue::ensure_signed(state, group, plugin, &operation.release, no_new_signature)?;
         ensure_version_allowed(state, operation)?;
     }
     Ok(())
@@ -271,8 +273,8 @@ fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     operation.kind != OperationKind::Remove && is_last_step && covers_group && matches_removal
 }
 
-/// Ends an operation whose steps are all over. `unserved` are configurations that clients do not
-/// get.
+/// Ends an operation whose steps are all over. `unserved` are the plugin's configurations that Kong
+/// does not serve, by id, each with the reason.
 pub(super) fn finish(
     state: &mut ClusterState,
     at: LogStamp,

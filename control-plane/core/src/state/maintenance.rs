@@ -50,6 +50,11 @@ fn node_mut<'a>(state: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut No
     state.nodes.get_mut(node).ok_or_else(|| unknown_node(node))
 }
 
+fn group_of<'a>(state: &'a ClusterState, node: &NodeId) -> Result<&'a GroupName, Rejection> {
+    let record = state.nodes.get(node).ok_or_else(|| unknown_node(node))?;
+    Ok(&record.group)
+}
+
 /// Whether the node already is as `change` wants it.
 pub(super) fn is_already_applied(state: &ClusterState, node: &NodeId, change: &NodeChange) -> bool {
     let Some(record) = state.nodes.get(node) else {
@@ -168,7 +173,7 @@ fn ensure_proof_is_current(
     let expected_answer = record
         .and_then(|record| Some((record.boot, record.leaving_grant()?)))
         .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
-    // After a later start it is unknown whether the agent still has the disk that was empty.
+    // An agent that has restarted since may have another disk, which has plugins again.
     if answer.is_some_and(|answer| answer != expected_answer) {
         let message = format!(
             "node {node} got a new grant, or its agent has started again, since it reported this"
@@ -187,11 +192,7 @@ fn decommission(
     attested: bool,
     reason: String,
 ) -> Result<(), Rejection> {
-    let group = &state
-        .nodes
-        .get(node)
-        .ok_or_else(|| unknown_node(node))?
-        .group;
+    let group = group_of(state, node)?;
     if let Some(operation) = state
         .live_operations()
         .find(|operation| operation.group == *group && is_indispensable(state, operation, node))
@@ -263,11 +264,7 @@ fn ensure_no_operation(
     node: &NodeId,
     is_in_the_way: impl Fn(&Operation) -> bool,
 ) -> Result<(), Rejection> {
-    let group = &state
-        .nodes
-        .get(node)
-        .ok_or_else(|| unknown_node(node))?
-        .group;
+    let group = group_of(state, node)?;
     let Some(operation) = state
         .live_operations()
         .find(|operation| operation.group == *group && is_in_the_way(operation))
@@ -321,13 +318,15 @@ pub(super) fn remove_from_open_steps(
         }
     }
     if was_in_current_step {
-        // Until now the plugin could be configured through this node.
+        // In a removal, people could still configure the plugin through this node. So if the wave
+        // is complete without it, Kong must be scanned for such configurations again.
         entities::request_scan_if_wave_complete(operation, at, operation.cursor);
     }
 }
 
-/// Removes nodes that are leaving, silent or gone from open steps. New steps may name them, because
-/// they are based on the past.
+/// Removes nodes that are leaving, silent or gone from the steps that are not over. Newly added
+/// steps may name such nodes, because the leader built them from an earlier state or from earlier
+/// steps.
 pub(super) fn drop_non_staying_nodes(state: &mut ClusterState, operation: &OperationId) {
     if let Some(operation) = state.operations.get_mut(operation) {
         for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
@@ -406,25 +405,25 @@ fn readmit(
         return Ok(());
     }
 
-    // Reset the node's entries in the open steps. An excuse stays.
     let group = record.group.clone();
-    for operation in state
-        .operations
-        .values_mut()
-        .filter(|operation| !operation.phase.has_ended() && operation.group == group)
-    {
-        for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
-            if let Some(entry) = step
-                .nodes
-                .get_mut(node)
-                .filter(|entry| entry.verdict != Some(Verdict::Excused))
-            {
-                *entry = Arc::default();
-            }
+    for operation in state.operations.values_mut() {
+        if !operation.phase.has_ended() && operation.group == group {
+            reset_progress(operation, node);
+            step_nodes::add_joining_node(operation, &state.nodes, node);
         }
-        step_nodes::add_joining_node(operation, &state.nodes, node);
     }
     Ok(())
+}
+
+/// Makes the node start over in each step that is not over, unless it is excused there.
+fn reset_progress(operation: &mut Operation, node: &NodeId) {
+    for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
+        if let Some(entry) = step.nodes.get_mut(node)
+            && entry.verdict != Some(Verdict::Excused)
+        {
+            *entry = Arc::default();
+        }
+    }
 }
 
 /// Whether the agent follows an older generation than the one with which its node was verified in a
@@ -496,8 +495,8 @@ pub(super) fn change_group(
         }
     }
 
-    // A hold and the way to treat drift are part of the spec of the node that writes
-    // configurations.
+    // If kctl manages configurations in the group, the spec of the node that writes them also
+    // depends on the group's hold and settings. A changed spec needs a new generation.
     if changes_every_spec || group.configs.current().is_some() {
         state.generation = at.index;
     }

@@ -32,8 +32,8 @@ fn superseded(id: &OperationId, why: &str) -> Rejection {
     outdated(format!("operation {id}: {why}"))
 }
 
-/// The operation, if it has not ended and its cursor is at `step`: the compare-and-set for
-/// everything below.
+/// Looks up the operation, and rejects the command if the operation has ended or has moved on from
+/// `step`, the step at which the leader decided.
 pub(super) fn operation_at_step<'a>(
     state: &'a ClusterState,
     id: &OperationId,
@@ -136,9 +136,9 @@ fn ensure_dispatchable(
     Ok(())
 }
 
-/// Checks that the barriers of all earlier steps of the same attempt were passed. In particular, a
-/// removal changes no directive before the detach barrier, and deletes no file before the plugin
-/// has left every running worker.
+/// Checks that all earlier steps are over. A removal must also have passed the barriers that `step`
+/// depends on: it unloads the plugin only after its configurations are deleted (`Detach`), and
+/// deletes files only after all nodes have unloaded it (`Disable`).
 fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<(), Rejection> {
     let kind = operation.steps[step].kind;
     if Mutant::GuardOnlyAtPropose.is_planted() {
@@ -203,7 +203,8 @@ pub fn settle_command(
     })
 }
 
-/// Records the verdicts on dispatched nodes of the current step.
+/// Records the verdicts on dispatched nodes of the current step. `starts` is the result of
+/// [`sum_agent_starts`] when the leader decided; older logs have none.
 pub(super) fn settle(
     state: &mut ClusterState,
     at: LogStamp,
@@ -250,6 +251,9 @@ pub(super) fn settle(
 }
 
 /// Passes the barrier after step `from`, which moves the cursor to the next step.
+///
+/// `checked` says what the step has checked on traffic. `scanned` is the grant of the scan for
+/// plugin configurations that the leader relied on.
 pub(super) fn advance(
     state: &mut ClusterState,
     at: LogStamp,
@@ -374,19 +378,7 @@ pub(super) fn reroute(
         return intervene::roll_back(state, at, id, from, error.clone(), cause, steps);
     }
 
-    let is_allowed = match (operation.kind, phase) {
-        // A removal starts over, because a configuration of its plugin has appeared again.
-        (OperationKind::Remove, Phase::Progressing) => {
-            operation.phase != Phase::RollingBack && !operation.is_past_point_of_no_return()
-        }
-        (OperationKind::Install | OperationKind::Upgrade, Phase::RollingBack) => {
-            operation.phase == Phase::Progressing
-                && !operation.has_begun_to_attach()
-                && operation.is_valid_rollback(&steps)
-        }
-        _ => false,
-    };
-    if !is_allowed || steps.is_empty() || steps.iter().any(Step::is_over) {
+    if !can_continue_with(operation, phase, &steps) {
         return Err(superseded(id, "it cannot continue with these steps"));
     }
     if phase == Phase::RollingBack {
@@ -422,8 +414,30 @@ pub(super) fn reroute(
     }])
 }
 
-/// Recognizes the two rollbacks that take the path of an abort, which also works for removals and
-/// paused operations: one that follows its batch, and that of a removal which harms the traffic.
+/// Whether the operation may replace its remaining steps by `steps`, and enter `new_phase`.
+fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Step]) -> bool {
+    if steps.is_empty() || steps.iter().any(Step::is_over) {
+        return false;
+    }
+    match (operation.kind, new_phase) {
+        // A removal starts over, because a configuration of its plugin has appeared again.
+        (OperationKind::Remove, Phase::Progressing) => {
+            operation.phase != Phase::RollingBack && !operation.is_past_point_of_no_return()
+        }
+        (OperationKind::Install | OperationKind::Upgrade, Phase::RollingBack) => {
+            operation.phase == Phase::Progressing
+                && !operation.has_begun_to_attach()
+                && operation.is_valid_rollback(steps)
+        }
+        _ => false,
+    }
+}
+
+/// Returns the cause of a rollback that [`intervene::roll_back`] has to handle, because only that
+/// can roll back a removal or a paused operation. There are two cases:
+///
+/// - Another operation of the same batch rolls back.
+/// - The operation is a removal that the leader watches for harm to the traffic.
 fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<RollbackCause> {
     if let Some(sibling) = batch::rolled_back_sibling(state, operation) {
         return Some(if sibling.interventions.aborted {

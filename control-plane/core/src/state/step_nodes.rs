@@ -1,6 +1,9 @@
 //! Keeps each node in the right step when a group changes under an operation: a node joins, or
 //! gains or loses its Admin API.
 //!
+//! A step is *open* while it is pending or running. A *wave* is a step that reloads Kong on some
+//! nodes: `Enable` in an install, `Disable` in a removal, and `Restore` in a rollback.
+//!
 //! An Admin API must not accept a configuration that some node cannot run. So in a removal, the
 //! nodes with an Admin API drop the plugin first, and after an abort they get it back last. The
 //! nodes of one step act in any order, so the two kinds of node need separate steps.
@@ -18,8 +21,8 @@ use super::model::{
 };
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
 
-/// Adds a node that joins during an operation to the last open step that changes what runs. Its
-/// agent stages and preflights on its own before it enables.
+/// Adds a node that joins during an operation to the last open step of each kind in
+/// [`steps_to_join`].
 pub(super) fn add_joining_node(
     operation: &mut Operation,
     nodes: &BTreeMap<NodeId, Node>,
@@ -47,10 +50,10 @@ pub(super) fn add_joining_node(
         };
 
         let step = &mut operation.steps[last];
-        let must_follow_wave = kind == StepKind::Disable
+        let must_wait_for_admin_nodes = kind == StepKind::Disable
             && !has_admin_api(nodes, node)
             && has_node_with_admin_api(nodes, step);
-        if must_follow_wave {
+        if must_wait_for_admin_nodes {
             add_after_step(&mut operation.steps, last, node);
         } else {
             step.nodes.insert(node.clone(), Arc::default());
@@ -58,6 +61,9 @@ pub(super) fn add_joining_node(
     }
 }
 
+/// The kinds of step in which a joining node has to take part. In an install, that is only
+/// `Enable`: the agent stages the files and runs the preflight by itself before it enables a
+/// release.
 fn steps_to_join(operation: &Operation) -> &'static [StepKind] {
     match operation.kind {
         _ if Mutant::JoinersSkipOperations.is_planted() => &[],
@@ -94,7 +100,7 @@ fn move_between_waves(
     node: &NodeId,
     goes_early: impl Fn(&NodeId) -> bool,
 ) {
-    let Some(own_wave) = steps
+    let Some(node_wave) = steps
         .iter()
         .rposition(|step| is_open(step, kind) && is_undispatched(step, node))
     else {
@@ -108,9 +114,9 @@ fn move_between_waves(
             is_open(step, kind) && step.started_at.is_none() && !step.nodes.keys().all(&goes_early)
         });
         if let Some(index) = first_late_wave
-            && index <= own_wave
+            && index <= node_wave
         {
-            steps[own_wave].nodes.remove(node);
+            steps[node_wave].nodes.remove(node);
             steps.insert(index, Step::new(kind, steps[index].wave, [node.clone()]));
         }
     } else {
@@ -119,9 +125,9 @@ fn move_between_waves(
             .iter()
             .rposition(|step| is_open(step, kind) && step.nodes.keys().any(&goes_early));
         if let Some(index) = last_early_wave
-            && own_wave <= index
+            && node_wave <= index
         {
-            steps[own_wave].nodes.remove(node);
+            steps[node_wave].nodes.remove(node);
             add_after_step(steps, index, node);
         }
     }
@@ -130,21 +136,15 @@ fn move_between_waves(
 /// Sorts the waves of a removal that is about to begin, so that nodes with an Admin API drop the
 /// plugin first. The leader may have expanded the steps before it knew which nodes have one.
 pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<NodeId, Node>) {
-    let is_wave = |step: &Step| step.kind == StepKind::Disable;
-    let is_out_of_order = steps
-        .iter()
-        .filter(|step| is_wave(step))
-        .skip_while(|wave| !has_node_without_admin_api(nodes, wave))
-        .any(|wave| has_node_with_admin_api(nodes, wave));
-    if !is_out_of_order || Mutant::DisableOrderReversed.is_planted() {
+    if are_admin_nodes_first(steps, nodes) || Mutant::DisableOrderReversed.is_planted() {
         return;
     }
 
     // Take the waves out, and split each in two.
-    let first_index = steps.iter().position(is_wave).unwrap_or_default();
+    let first_index = steps.iter().position(is_disable_wave).unwrap_or_default();
     let mut admin_waves: Vec<Vec<NodeId>> = Vec::new();
     let mut other_waves = Vec::new();
-    for wave in steps.extract_if(.., |step| is_wave(step)) {
+    for wave in steps.extract_if(.., |step| is_disable_wave(step)) {
         let (admin_nodes, other_nodes) = wave
             .nodes
             .into_keys()
@@ -153,6 +153,7 @@ pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<Node
         other_waves.push(other_nodes);
     }
 
+    // Put the halves with an Admin API back first, and number all waves anew.
     let waves = admin_waves
         .into_iter()
         .chain(other_waves)
@@ -161,6 +162,22 @@ pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<Node
         .zip(waves)
         .map(|(number, wave)| Step::new(StepKind::Disable, number, wave));
     steps.splice(first_index..first_index, sorted_steps);
+}
+
+/// Whether each node with an Admin API is in an earlier wave than each node without one.
+fn are_admin_nodes_first(steps: &[Step], nodes: &BTreeMap<NodeId, Node>) -> bool {
+    let mut has_seen_other_node = false;
+    for wave in steps.iter().filter(|step| is_disable_wave(step)) {
+        has_seen_other_node |= has_node_without_admin_api(nodes, wave);
+        if has_seen_other_node && has_node_with_admin_api(nodes, wave) {
+            return false;
+        }
+    }
+    true
+}
+
+fn is_disable_wave(step: &Step) -> bool {
+    step.kind == StepKind::Disable
 }
 
 /// Adds the node to the step after `index` if that is of the same kind, and else to a new step

@@ -17,6 +17,7 @@ use super::ViewSources;
 use crate::rollout::traffic::later;
 use crate::rollout::traffic::lua_errors::{code_of, plugin_errors};
 use crate::rollout::traffic::node_traffic::NodeTraffic;
+use crate::state::configs::ConfigRevision;
 use crate::state::history::Revision;
 use crate::state::model::{Group, Target};
 use crate::state::operation::{OperationKind, Phase};
@@ -105,7 +106,8 @@ impl ViewSources<'_> {
         }
     }
 
-    /// Adds what else harms the node's clients.
+    /// Adds a condition for each other harm to the node's clients: crashes, growing memory, more
+    /// 5xx or slower requests.
     pub(super) fn add_harm(&self, node: &NodeId, group: &GroupName, view: &mut v1::NodeView) {
         for harm in later::find_harm(self.state, self.fleet, node, self.now) {
             let mut condition = v1::Condition::from(harm);
@@ -145,7 +147,8 @@ impl ViewSources<'_> {
             let command = Some(SuggestedCommand::new("config undo").group(name).to_string());
             changes.push(PastChange::new(revision.at, revision.undo_to, command));
         }
-        if let Some(at) = later::find_last_revert(self.state, name, 0) {
+        let config_delay_ms = 0;
+        if let Some(at) = later::find_last_revert(self.state, name, config_delay_ms) {
             changes.push(PastChange {
                 at,
                 undo_command: None,
@@ -160,8 +163,8 @@ impl ViewSources<'_> {
         last_change.undo_command
     }
 
-    /// When the errors began, unless they have ended: by time, with a change of configurations, a
-    /// rollback or a reload.
+    /// When the error first occurred, if it is still ongoing. Returns `None` if the agent reports
+    /// it as over, or if a revision of configurations, a rollback or a reload has ended it.
     fn ongoing_since(
         &self,
         node: &NodeId,
@@ -228,38 +231,49 @@ impl ViewSources<'_> {
         let history = managed_plugin
             .and_then(|plugin| group.history.get(plugin))
             .map_or(&[][..], Vec::as_slice);
-        // Blame the last revision before the error, if it configures the plugin and is newer than
-        // its release.
-        let suspect_revision = group
-            .configs
-            .revisions
-            .iter()
-            .rev()
-            .find(|revision| revision.at <= began_at.plus_ms(CLOCK_MARGIN_MS));
-        let suspect_revision = suspect_revision.filter(|revision| {
-            revision.plugins.contains(&error.plugin)
-                && history
-                    .last()
-                    .is_none_or(|install| install.at < revision.at)
-        });
-        if let Some(revision) = suspect_revision {
-            let command = match revision.number {
-                // Undoing an undo would restore what was taken back.
-                _ if revision.undo_to.is_some() => SuggestedCommand::new("config history"),
-                _ if Some(revision) == group.configs.newest() => {
-                    SuggestedCommand::new("config undo")
-                }
-                // The first revision has none before it.
-                1 => SuggestedCommand::new("config history"),
-                number => SuggestedCommand::new("config undo")
-                    .arg("--to")
-                    .arg(number - 1),
-            };
-            return Some(command.group(name).to_string());
+        match find_suspect_revision(group, history, error, began_at) {
+            Some(revision) => Some(suggest_config_undo(group, revision).group(name).to_string()),
+            None => format_plugin_undo(&error.plugin, history, name),
         }
-
-        format_plugin_undo(&error.plugin, history, name)
     }
+}
+
+/// Finds the revision of configurations that probably caused the error. That is the last one before
+/// the error, if it configures the plugin and is newer than the plugin's own last change.
+fn find_suspect_revision<'a>(
+    group: &'a Group,
+    plugin_history: &[Revision],
+    error: &LuaError,
+    began_at: Timestamp,
+) -> Option<&'a ConfigRevision> {
+    let revision = group
+        .configs
+        .revisions
+        .iter()
+        .rfind(|revision| revision.at <= began_at.plus_ms(CLOCK_MARGIN_MS))?;
+    let configures_plugin = revision.plugins.contains(&error.plugin);
+    let is_newer_than_release = plugin_history
+        .last()
+        .is_none_or(|change| change.at < revision.at);
+    (configures_plugin && is_newer_than_release).then_some(revision)
+}
+
+/// The command that takes `revision` back, or that shows the history if no undo fits.
+fn suggest_config_undo(group: &Group, revision: &ConfigRevision) -> SuggestedCommand {
+    if revision.undo_to.is_some() {
+        // Undoing an undo would restore what was taken back.
+        return SuggestedCommand::new("config history");
+    }
+    if Some(revision) == group.configs.newest() {
+        return SuggestedCommand::new("config undo");
+    }
+    if revision.number == 1 {
+        // There is no earlier revision that `--to` could name.
+        return SuggestedCommand::new("config history");
+    }
+    SuggestedCommand::new("config undo")
+        .arg("--to")
+        .arg(revision.number - 1)
 }
 
 /// The command that takes back the last change of a plugin.

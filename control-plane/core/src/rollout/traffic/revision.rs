@@ -118,20 +118,14 @@ impl<'a> OpenWatch<'a> {
             .collect()
     }
 
-    /// Judges all answers since the change, and then only those since every worker has the
-    /// revision: until then, workers without it thin out a rise.
+    /// Judges the node twice: by all answers since the change, and by only those since every worker
+    /// has the revision. The first sample is larger, but workers without the revision dilute a rise
+    /// in it.
     fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
         let changed_at = self.changed_at;
         let mut findings = traffic.judge(self.state, self.group, changed_at, &[]);
 
-        // A timeline merges its slices as they age, except at a reload. A revision needs no reload,
-        // so the change falls inside a slice. End the baseline after that slice, or it would lose
-        // its last seconds.
-        let baseline_end = traffic
-            .history
-            .spans()
-            .find(|(span, _)| span.start < changed_at)
-            .map_or(changed_at, |(span, _)| span.end.max(changed_at));
+        let baseline_end = find_baseline_end(&traffic, changed_at);
         let served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
         findings.extend(verdict::judge(Change {
             node: traffic.history,
@@ -171,7 +165,8 @@ impl<'a> OpenWatch<'a> {
         })
     }
 
-    /// A new leader does not know yet whether there is traffic.
+    /// Waits for the nodes' first reports after an election. Without them, a new leader does not
+    /// know whether there is traffic.
     fn check_nodes_reported(&self) -> Option<WaitingOn> {
         if self.now.since(self.fleet.leader_since) >= WATCH_MS {
             return None;
@@ -303,6 +298,20 @@ impl<'a> OpenWatch<'a> {
             since: self.written_at,
         }
     }
+}
+
+/// Finds the end of the timeline slice in which the change happened.
+///
+/// A timeline merges its slices as they age, except at a reload. A revision needs no reload, so it
+/// falls inside a slice. A baseline that ended at `changed_at` would lose that whole slice.
+fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timestamp {
+    // The slices come newest first.
+    for (span, _) in traffic.history.spans() {
+        if span.start < changed_at {
+            return span.end.max(changed_at);
+        }
+    }
+    changed_at
 }
 
 fn is_reason_to_undo(finding: &Finding) -> bool {

@@ -177,8 +177,8 @@ pub(in crate::rollout) fn check_watches(
         .or_else(|| check_sibling_watches(round, step))
 }
 
-/// The operations of a batch wait for each other's watches, because none can roll back once one has
-/// ended.
+/// Returns the wait for a *sibling*, another operation that the same command started, while it is
+/// still watched or about to fail. Once one sibling has ended, none can roll back any more.
 fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
     if !is_watched_wave(round, step) {
         return None;
@@ -304,29 +304,38 @@ impl WaveWatch<'_> {
     }
 }
 
-/// Whether Kong may have configurations of the plugin. If no node can tell, it may.
+/// Whether Kong may have configurations of the plugin. In doubt, the answer is yes.
 pub(super) fn is_plugin_in_use(round: &PlanningRound<'_>) -> bool {
     let operation = round.operation;
-    // A plugin that no node had before cannot have configurations from before.
-    let mut is_usage_known = operation.previous.is_none() && !operation.adopt;
-
+    let mut has_admin_api_answer = false;
     for status in round.group_statuses().chain(hybrid_cluster_statuses(round)) {
-        let kong = &status.kong;
-        let watch = status
-            .traffic
-            .as_ref()
-            .and_then(|traffic| traffic.watches.get(&operation.plugin));
-        if kong.in_use.contains(operation.plugin.as_str())
-            || watch.is_some_and(|watch| watch.configured)
-        {
+        if shows_configurations(status, operation) {
             return true;
         }
-        // A running Kong has a version only if its Admin API answered. The version of a stopped
-        // Kong comes from its disk, and proves nothing.
-        is_usage_known |=
-            kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty();
+        has_admin_api_answer |= has_admin_api_answered(status);
     }
-    !is_usage_known
+
+    // No node has reported a configuration. That is conclusive if an Admin API has answered, or if
+    // no node had the plugin before.
+    let is_new_plugin = operation.previous.is_none() && !operation.adopt;
+    !has_admin_api_answer && !is_new_plugin
+}
+
+/// Whether the node reports that its Kong has configurations of the operation's plugin.
+fn shows_configurations(status: &NodeStatus, operation: &Operation) -> bool {
+    let watch = status
+        .traffic
+        .as_ref()
+        .and_then(|traffic| traffic.watches.get(&operation.plugin));
+    status.kong.in_use.contains(operation.plugin.as_str())
+        || watch.is_some_and(|watch| watch.configured)
+}
+
+/// Whether the status includes an answer of Kong's Admin API. The version shows that, but only
+/// while Kong runs: the agent reads the version of a stopped Kong from the disk.
+fn has_admin_api_answered(status: &NodeStatus) -> bool {
+    let kong = &status.kong;
+    kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty()
 }
 
 /// The statuses of all nodes in the group's hybrid Kong cluster, if it has one. The configurations

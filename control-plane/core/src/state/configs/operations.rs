@@ -1,7 +1,11 @@
 //! Decides what an operation on a plugin means for the plugin's managed configurations.
 //!
-//! - They are *suspended* while nodes may lack the plugin: from the start of a removal, and during
-//!   a first install. Agents then leave them alone.
+//! Two histories matter here. `Group::configs` has the revisions of the configurations that kctl
+//! writes to Kong. `Group::history` has the successful installs, upgrades and removals of each
+//! plugin.
+//!
+//! - A plugin's configurations are *suspended* while nodes may lack the plugin: from the start of a
+//!   removal, and during a first install. Agents then leave them alone.
 //! - They are *outdated* if the plugin was removed and installed again since their revision. Only
 //!   an undo of a removal brings configurations back; a new install does not.
 //! - An operation is *finishing* after its last step, while agents write its configurations back,
@@ -38,7 +42,8 @@ pub fn suspended_plugins(state: &ClusterState, group: &Group) -> BTreeSet<String
 /// Whether a revision of configurations from `at` no longer applies to `plugin`, because the plugin
 /// was removed and then installed anew after that time.
 pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
-    // The history knows of a reinstall only until the next removal, or until it is trimmed.
+    // The plugin's history shows a reinstall only until the next removal, or until it is trimmed.
+    // So `end_operation` also stores the time in `Configs::reinstalled`.
     let reinstalled =
         reinstalled_at(group, plugin).or(group.configs.reinstalled.get(plugin).copied());
     reinstalled.is_some_and(|reinstalled| at < reinstalled)
@@ -77,10 +82,14 @@ pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
     let operation = state.running_operation(installed);
     let may_be_missing = installed.release.is_none()
         || operation.is_some_and(|operation| operation.kind == OperationKind::Remove);
-    may_be_missing && !group.configs.finishing.contains_key(plugin)
+    // A finishing operation waits for agents to write the configurations, so they must be allowed
+    // to.
+    let is_finishing = group.configs.finishing.contains_key(plugin);
+    may_be_missing && !is_finishing
 }
 
-/// Whether the operation waits at its end for configurations of its plugin that kctl manages.
+/// Whether kctl manages configurations of the operation's plugin that are not outdated. Always
+/// false below feature level 5, where operations do not wait for configurations.
 pub(in crate::state) fn has_managed_configs(state: &ClusterState, operation: &Operation) -> bool {
     let Some(group) = state.groups.get(&operation.group) else {
         return false;

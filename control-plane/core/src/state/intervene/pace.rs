@@ -4,6 +4,10 @@
 //! - `resume` ends any pause, unless failed nodes still stop the operation.
 //! - `promote` approves a finished wave. That ends its bake, and the pause that the policy asks for
 //!   after it.
+//!
+//! A *wave* is a step that changes some nodes together, and its *bake* is the time for which they
+//! must then stay healthy. `Operation::churn` is set if the operation has met ephemeral nodes, such
+//! as pods. Those may leave a finished wave, and other nodes then take their place.
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;

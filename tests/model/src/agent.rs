@@ -5,12 +5,16 @@
 //! - [`act`] moves the node towards it: write kong.conf, prepare, reload, verify, or roll back.
 //! - [`begin_scan`] and [`continue_scan`] delete or re-create entities, if the node is the applier.
 //!
+//! An *entity* is a configuration of the plugin in Kong, and the *applier* is the one node that may
+//! change entities. A *grant* identifies the leader's decision behind a spec or a task.
+//!
 //! The model has one plugin, so a boolean says whether a place (kong.conf, the workers) has it. A
 //! [`Mask`] is a bit set of entities. `has_mutant` is true only in a test that plants that bug.
 
+use crate::cluster::NO_GRANT;
 use crate::invariants::Invariant;
 use crate::machine::{Activity, Machine, Scan, TaskReport};
-use crate::mask::{Mask, has, is_subset, lowest};
+use crate::mask::{EMPTY, Mask, has, is_subset, lowest, without};
 use crate::plan::REQUIRED_CLEAN_SCANS;
 use crate::setup::{Mutant, Setup};
 use crate::spec::Spec;
@@ -46,23 +50,23 @@ pub fn act(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect>
     let kong_refuses = |listed: bool| in_use && !listed;
     let mut effect = Effect::Nothing;
     machine.activity = match machine.activity {
-        Activity::Idle => return start_change(setup, machine, kong_refuses(spec.enabled)),
-        Activity::Wrote(wanted) => {
+        Activity::Idle => return start_change(setup, machine, in_use),
+        Activity::Wrote(wants_plugin) => {
             machine.kong.prepared = kong.in_conf;
-            Activity::Prepared(wanted)
+            Activity::Prepared(wants_plugin)
         }
         Activity::Prepared(_) if kong_refuses(kong.prepared) => Activity::RollingBack,
-        Activity::Prepared(wanted) => {
+        Activity::Prepared(wants_plugin) => {
             machine.kong.pending_reload = Some(kong.prepared);
-            Activity::Reloading(wanted)
+            Activity::Reloading(wants_plugin)
         }
         // Wait for the new workers.
         Activity::Reloading(_) | Activity::RollbackReloading if kong.pending_reload.is_some() => {
             return None;
         }
         // The verification: the new workers have what was wanted, or the agent rolls back.
-        Activity::Reloading(wanted) if kong.loaded == wanted => {
-            machine.disk.proven = wanted;
+        Activity::Reloading(wants_plugin) if kong.loaded == wants_plugin => {
+            machine.disk.proven = wants_plugin;
             Activity::Idle
         }
         Activity::Reloading(_) => Activity::RollingBack,
@@ -91,62 +95,77 @@ pub fn act(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect>
     Some(effect)
 }
 
-/// Chooses the next step of an idle agent: stage the files, change kong.conf, or delete the files.
-fn start_change(setup: &Setup, machine: &mut Machine, kong_refuses: bool) -> Option<Effect> {
+/// Takes the next step of an idle agent: stage the files, change kong.conf, or delete the files.
+fn start_change(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect> {
     let spec = machine.disk.spec;
-    let kong = machine.kong;
-    let proven = machine.disk.proven;
-    let has_given_up = machine.disk.failed == spec.grant;
     // A spec without a grant does not name the plugin.
-    if spec.grant == 0 {
+    if spec.grant == NO_GRANT {
         return None;
     }
 
+    let has_given_up = machine.disk.failed == spec.grant;
     if spec.staged && !machine.has_files && !has_given_up {
         machine.has_files = true;
         return Some(Effect::Nothing);
     }
+    if !kong_matches_spec(setup, machine) && !has_given_up {
+        return write_conf(machine, in_use);
+    }
+    if machine.has_files && !are_files_needed(setup, machine) {
+        machine.has_files = false;
+        return Some(Effect::Deleted);
+    }
+    None
+}
 
+/// Whether an enabled plugin is verified as loaded, or a disabled one is nowhere in Kong.
+fn kong_matches_spec(setup: &Setup, machine: &Machine) -> bool {
+    if machine.disk.spec.enabled {
+        return machine.disk.proven;
+    }
+    let kong = machine.kong;
     let is_loaded = kong.loaded && !setup.has_mutant(Mutant::UnlistedLeftRunning);
     let is_in_kong = kong.in_conf || kong.prepared || is_loaded;
-    let matches_spec = if spec.enabled {
-        proven
-    } else {
-        !proven && !is_in_kong
-    };
-    if !matches_spec && !has_given_up {
-        // Kong needs no change; only the record of that is missing.
-        if kong.is_settled(spec.enabled) {
-            machine.disk.proven = spec.enabled;
-            return Some(Effect::Nothing);
-        }
-        if kong_refuses {
-            return None;
-        }
-        machine.kong.in_conf = spec.enabled;
-        machine.activity = Activity::Wrote(spec.enabled);
-        let unlisted = kong.in_conf && !spec.enabled;
-        return Some(if unlisted {
-            Effect::Unlisted { by_rollback: false }
-        } else {
-            Effect::Nothing
-        });
-    }
+    !machine.disk.proven && !is_in_kong
+}
 
-    // The files stay while anything may need them (I1).
-    let is_drained = !kong.old_workers || setup.has_mutant(Mutant::OldWorkersIgnored);
-    let are_files_needed = kong.in_conf || kong.prepared || kong.loaded || proven || !is_drained;
-    if spec.staged || spec.enabled || !machine.has_files || are_files_needed {
+/// Lists or unlists the plugin in kong.conf, as the spec says. Returns `None` if Kong would refuse
+/// the result, because the plugin is `in_use`.
+fn write_conf(machine: &mut Machine, in_use: bool) -> Option<Effect> {
+    let wants_plugin = machine.disk.spec.enabled;
+    if machine.kong.is_settled(wants_plugin) {
+        // Kong needs no change; only the agent's record of that is missing.
+        machine.disk.proven = wants_plugin;
+        return Some(Effect::Nothing);
+    }
+    if in_use && !wants_plugin {
         return None;
     }
-    machine.has_files = false;
-    Some(Effect::Deleted)
+
+    let was_listed = machine.kong.in_conf;
+    machine.kong.in_conf = wants_plugin;
+    machine.activity = Activity::Wrote(wants_plugin);
+    if was_listed && !wants_plugin {
+        return Some(Effect::Unlisted { by_rollback: false });
+    }
+    Some(Effect::Nothing)
+}
+
+/// Whether the spec, Kong or a rollback may still need the plugin's files (invariant I1).
+fn are_files_needed(setup: &Setup, machine: &Machine) -> bool {
+    let spec = machine.disk.spec;
+    let kong = machine.kong;
+    let is_in_spec = spec.staged || spec.enabled;
+    let is_in_kong = kong.in_conf || kong.prepared || kong.loaded;
+    let has_old_workers = kong.old_workers && !setup.has_mutant(Mutant::OldWorkersIgnored);
+    is_in_spec || is_in_kong || has_old_workers || machine.disk.proven
 }
 
 /// Follows a spec, unless it is older than the current one. Checks I8: the generation never falls,
 /// and two specs of one generation are equal.
 pub fn follow_spec(setup: &Setup, machine: &mut Machine, spec: Spec) -> SpecOutcome {
     let current = machine.disk.spec;
+    // This planted bug accepts a spec that is one generation too old.
     let slack = u8::from(setup.has_mutant(Mutant::FenceOffByOne));
     if spec.generation + slack < current.generation || spec == current {
         return SpecOutcome::Ignored;
@@ -159,7 +178,8 @@ pub fn follow_spec(setup: &Setup, machine: &mut Machine, spec: Spec) -> SpecOutc
     let rejects_older_specs =
         !setup.has_mutant(Mutant::FenceOffByOne) && !setup.has_mutant(Mutant::FenceForgotten);
     if rejects_older_specs {
-        // Dropping them now saves states.
+        // The agent would ignore the older specs that are still in flight. Dropping them now leaves
+        // the checker fewer states to explore.
         for slot in &mut machine.specs_in_flight {
             slot.take_if(|queued| queued.generation < spec.generation);
         }
@@ -191,7 +211,7 @@ pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool 
     }
 
     let todo = if task.recreates {
-        task.entities & !entities
+        without(task.entities, entities)
     } else if setup.has_mutant(Mutant::DeleteByName) {
         entities
     } else {
@@ -214,10 +234,10 @@ pub fn continue_scan(setup: &Setup, machine: &mut Machine, entities: &mut Mask) 
         return None;
     }
     let scan = machine.scan.as_mut()?;
-    if scan.todo == 0 {
+    if scan.todo == EMPTY {
         let scan = machine.scan.take()?;
         report_scan(setup, machine, scan);
-        return Some(0);
+        return Some(EMPTY);
     }
 
     let entity = lowest(scan.todo);
@@ -228,7 +248,7 @@ pub fn continue_scan(setup: &Setup, machine: &mut Machine, entities: &mut Mask) 
             return None;
         }
         *entities |= entity;
-        return Some(0);
+        return Some(EMPTY);
     }
     let deleted = *entities & entity;
     *entities &= !entity;
@@ -241,7 +261,7 @@ fn report_scan(setup: &Setup, machine: &mut Machine, scan: Scan) {
     let is_clean = if scan.recreates {
         is_subset(scan.recorded, scan.found)
     } else {
-        scan.found == 0
+        scan.found == EMPTY
     };
     let clean_scans = if is_clean {
         previous.map_or(1, |report| {
@@ -250,7 +270,8 @@ fn report_scan(setup: &Setup, machine: &mut Machine, scan: Scan) {
     } else {
         0
     };
-    // Only this bug must tell consecutive scans apart. Otherwise the bit stays off, to save states.
+    // With the bug `FenceByArrival`, the leader must notice each new scan, so `parity` flips each
+    // time. Otherwise it stays false, which leaves the checker fewer states to explore.
     let parity = setup.has_mutant(Mutant::FenceByArrival)
         && !machine.task.is_some_and(|report| report.parity);
     machine.task = Some(TaskReport {

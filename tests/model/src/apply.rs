@@ -5,13 +5,17 @@
 //! This file handles nodes and the start of an operation.
 //!
 //! Sets of nodes are bit masks. The `generation` grows with each command that changes a spec.
+//!
+//! An operation is a list of steps, and a step is *open* until it is over. A *grant* is the
+//! generation at which a node was told to act. The *applier* is the node that scans Kong for the
+//! plugin's configurations during a removal.
 
 mod progress;
 pub mod reroute;
 
-use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind};
+use crate::cluster::{Cluster, Kind, NO_GRANT, Operation, Phase, Step, StepKind, UNREGISTERED};
 use crate::command::Command;
-use crate::mask::{Mask, bit, has, is_subset};
+use crate::mask::{EMPTY, Mask, bit, has, insert, is_subset, nodes, overlaps, remove, without};
 use crate::setup::{Mutant, Setup};
 
 /// The command was rejected and changed nothing.
@@ -84,7 +88,7 @@ fn register(setup: &Setup, cluster: &mut Cluster, node: usize, boot: u8) -> Appl
     }
 
     cluster.boots[node] = boot;
-    let is_new = known_boot == 0;
+    let is_new = known_boot == UNREGISTERED;
     if is_new {
         cluster.generation += 1;
         if let Some(operation) = cluster.running_operation_mut() {
@@ -114,7 +118,7 @@ fn add_to_open_steps(setup: &Setup, operation: &mut Operation, node: usize) {
             .rev()
             .find(|step| step.kind == *kind && !step.is_over())
         {
-            step.members |= bit(node);
+            insert(&mut step.members, node);
         }
     }
 }
@@ -122,7 +126,7 @@ fn add_to_open_steps(setup: &Setup, operation: &mut Operation, node: usize) {
 /// Removes the node from the group for good. Nothing waits for it any more.
 fn decommission(cluster: &mut Cluster, node: usize) -> ApplyResult {
     ensure_not_last_node(cluster, node)?;
-    remove(cluster, node);
+    unregister(cluster, node);
     Ok(())
 }
 
@@ -136,10 +140,11 @@ fn leave(cluster: &mut Cluster, node: usize) -> ApplyResult {
     Ok(())
 }
 
+/// Removes a leaving node, after it has reported that nothing is left on it.
 fn forget(cluster: &mut Cluster, node: usize) -> ApplyResult {
     guard(cluster.is_registered(node))?;
     guard(cluster.is_leaving(node))?;
-    remove(cluster, node);
+    unregister(cluster, node);
     Ok(())
 }
 
@@ -149,20 +154,25 @@ fn ensure_not_last_node(cluster: &Cluster, node: usize) -> ApplyResult {
     let Some((_, operation)) = cluster.running_operation() else {
         return Ok(());
     };
+    // An operation that rolls back or deletes files may end without any node.
     let is_ending = operation.phase == Phase::RollingBack || operation.is_irreversible();
-    let other_members = operation.members() & cluster.staying() & !bit(node);
-    guard(is_ending || !has(operation.members(), node) || other_members != 0)
+    if is_ending || !has(operation.members(), node) {
+        return Ok(());
+    }
+    let other_members = without(operation.members(), bit(node));
+    guard(overlaps(other_members, cluster.staying()))
 }
 
-fn remove(cluster: &mut Cluster, node: usize) {
-    cluster.boots[node] = 0;
-    cluster.leaving[node] = 0;
-    cluster.gone |= bit(node);
+/// Takes the node out of the group and out of all open steps.
+fn unregister(cluster: &mut Cluster, node: usize) {
+    cluster.boots[node] = UNREGISTERED;
+    cluster.leaving[node] = NO_GRANT;
+    insert(&mut cluster.gone, node);
     cluster.generation += 1;
     stop_waiting_for(cluster, node);
     if let Some(operation) = cluster.running_operation_mut() {
         for step in operation.open_steps_mut() {
-            step.members &= !bit(node);
+            remove(&mut step.members, node);
         }
     }
 }
@@ -178,13 +188,13 @@ fn stop_waiting_for(cluster: &mut Cluster, node: usize) {
         .is_some_and(|step| has(step.members, node));
     for step in operation.open_steps_mut() {
         if !has(step.verified, node) {
-            step.members &= !bit(node);
+            remove(&mut step.members, node);
         }
     }
 
     let all_disabled = operation
         .current_step()
-        .is_some_and(|step| step.kind == StepKind::Disable && step.unsettled() == 0);
+        .is_some_and(|step| step.kind == StepKind::Disable && step.is_settled());
     if was_in_current_step
         && all_disabled
         && let Some(applier) = &mut operation.applier
@@ -195,7 +205,8 @@ fn stop_waiting_for(cluster: &mut Cluster, node: usize) {
     }
 }
 
-/// Removes nodes that have left from steps that were expanded before.
+/// Keeps only `staying` nodes in the open steps. Others may have left since the steps were
+/// proposed.
 fn drop_departed_nodes(setup: &Setup, staying: Mask, operation: &mut Operation) {
     if !setup.has_mutant(Mutant::LeaverAskedAgain) {
         for step in operation.open_steps_mut() {
@@ -218,11 +229,11 @@ fn start(setup: &Setup, cluster: &mut Cluster, kind: Kind, steps: &[Step]) -> Ap
         steps: steps.to_vec(),
         cursor: 0,
         applier: None,
-        appliers: 0,
-        recorded: 0,
+        appliers: EMPTY,
+        recorded: EMPTY,
     };
     // Nodes may have joined or left since the proposer expanded the steps.
-    for node in crate::mask::nodes(cluster.staying()) {
+    for node in nodes(cluster.staying()) {
         add_to_open_steps(setup, &mut operation, node);
     }
     drop_departed_nodes(setup, cluster.staying(), &mut operation);

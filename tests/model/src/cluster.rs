@@ -1,12 +1,17 @@
 //! The model's replicated state: the nodes of one group, and the operations on one plugin.
 //!
 //! An operation is a list of steps with a cursor. A node performs a step once it is *dispatched*,
-//! which gives it a *grant*: the generation at that moment. Grants start at 1, so 0 means "none".
-//! A [`Mask`] is a bit set of nodes or of entities.
+//! which gives it a *grant*: the generation at that moment. A [`Mask`] is a bit set of nodes, or of
+//! *entities*, the plugin's configurations in Kong.
 
 use std::fmt;
 
-use crate::mask::{Mask, NODES, has, nodes, nodes_where};
+use crate::mask::{EMPTY, Mask, NODES, has, nodes, nodes_where, without};
+
+/// Marks a missing grant. Real grants start at 1.
+pub const NO_GRANT: u8 = 0;
+/// The start number of a node that is not registered. Agents count their starts from 1.
+pub const UNREGISTERED: u8 = 0;
 
 /// The replicated state, with one group and one plugin that has one release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -15,11 +20,11 @@ pub struct Cluster {
     pub generation: u8,
     /// Nodes with an Admin API, as their agents reported when they registered.
     pub admins: Mask,
-    /// The number of the agent's start that each node has registered; 0 if it is not registered.
+    /// The number of the agent's start that each node has registered, or [`UNREGISTERED`].
     pub boots: [u8; NODES],
     /// Nodes that were decommissioned.
     pub gone: Mask,
-    /// The grant under which each leaving node removes everything; 0 if the node stays.
+    /// The grant under which each leaving node removes everything; [`NO_GRANT`] if the node stays.
     pub leaving: [u8; NODES],
     /// Whether the plugin is installed, apart from a running operation.
     pub installed: bool,
@@ -121,7 +126,7 @@ pub struct Step {
     pub phase: StepPhase,
     /// The nodes that take part in the step.
     pub members: Mask,
-    /// The grant under which each node acts; 0 if it was not dispatched.
+    /// The grant under which each node acts; [`NO_GRANT`] if it was not dispatched.
     pub grants: [u8; NODES],
     pub verified: Mask,
     pub failed: Mask,
@@ -133,9 +138,9 @@ impl Step {
             kind,
             phase: StepPhase::Pending,
             members,
-            grants: [0; NODES],
-            verified: 0,
-            failed: 0,
+            grants: [NO_GRANT; NODES],
+            verified: EMPTY,
+            failed: EMPTY,
         }
     }
 
@@ -149,12 +154,22 @@ impl Step {
 
     /// Nodes without a verdict.
     pub fn unsettled(&self) -> Mask {
-        self.members & !self.verified & !self.failed
+        without(self.members, self.verified | self.failed)
+    }
+
+    /// Whether every node has a verdict.
+    pub fn is_settled(&self) -> bool {
+        self.unsettled() == EMPTY
+    }
+
+    /// Nodes that were dispatched and have no verdict yet.
+    pub fn acting(&self) -> Mask {
+        self.unsettled() & self.dispatched()
     }
 
     /// Nodes that were dispatched.
     pub fn dispatched(&self) -> Mask {
-        self.members & nodes_where(|node| self.grants[node] != 0)
+        self.members & nodes_where(|node| self.grants[node] != NO_GRANT)
     }
 }
 
@@ -167,7 +182,7 @@ impl fmt::Debug for Step {
             self.kind,
             nodes(self.members).collect::<Vec<_>>()
         )?;
-        if self.phase == StepPhase::Pending && self.dispatched() == 0 {
+        if self.phase == StepPhase::Pending && self.dispatched() == EMPTY {
             return Ok(());
         }
         write!(f, " {:?} grants {:?}", self.phase, self.grants)?;
@@ -192,18 +207,20 @@ impl Operation {
     /// Nodes that were dispatched in a step of one of these kinds.
     pub fn dispatched_in(&self, kinds: &[StepKind]) -> Mask {
         let steps = self.steps.iter().filter(|step| kinds.contains(&step.kind));
-        steps.fold(0, |all, step| all | step.dispatched())
+        steps.fold(EMPTY, |all, step| all | step.dispatched())
     }
 
     pub fn members(&self) -> Mask {
-        self.steps.iter().fold(0, |all, step| all | step.members)
+        self.steps
+            .iter()
+            .fold(EMPTY, |all, step| all | step.members)
     }
 
     /// Whether the deletion of files has begun. From then on, a removal cannot be aborted.
     pub fn is_irreversible(&self) -> bool {
         self.steps
             .iter()
-            .any(|step| step.kind == StepKind::Purge && step.dispatched() != 0)
+            .any(|step| step.kind == StepKind::Purge && step.dispatched() != EMPTY)
     }
 
     /// Whether the last step of this kind that began has succeeded.
@@ -218,17 +235,17 @@ impl Operation {
 
     /// Whether a removal has changed nothing yet.
     pub fn is_untouched(&self) -> bool {
-        self.recorded == 0 && self.dispatched_in(&[StepKind::Disable]) == 0
+        self.recorded == EMPTY && self.dispatched_in(&[StepKind::Disable]) == EMPTY
     }
 }
 
 impl Cluster {
     pub fn is_registered(&self, node: usize) -> bool {
-        self.boots[node] != 0
+        self.boots[node] != UNREGISTERED
     }
 
     pub fn is_leaving(&self, node: usize) -> bool {
-        self.leaving[node] != 0
+        self.leaving[node] != NO_GRANT
     }
 
     pub fn registered(&self) -> Mask {

@@ -52,6 +52,13 @@ struct Task {
     write: bool,
 }
 
+/// The node that has the task, and the grant with which the leader gave it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Applier {
+    node: usize,
+    grant: u8,
+}
+
 /// A write that an agent has decided on, but not made yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct PendingWrite {
@@ -76,8 +83,7 @@ struct Node {
 pub struct World {
     revision: u8,
     applied: bool,
-    /// The applier's node and its grant.
-    applier: Option<(usize, u8)>,
+    applier: Option<Applier>,
     /// The number of grants so far.
     grants: u8,
     /// The completed task in each node's latest report.
@@ -105,6 +111,7 @@ pub enum Invariant {
     AppliedReachedKong,
 }
 
+/// One event. A number in it is the index of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A user sets the next revision.
@@ -137,7 +144,7 @@ impl Setup {
 impl World {
     /// The task in the spec of a node.
     fn task(&self, node: usize) -> Option<Task> {
-        let (_, grant) = self.applier.filter(|(applier, _)| *applier == node)?;
+        let grant = self.applier.filter(|applier| applier.node == node)?.grant;
         Some(Task {
             grant,
             revision: self.revision,
@@ -145,14 +152,19 @@ impl World {
         })
     }
 
-    fn next_grant(&mut self) -> u8 {
+    /// Makes the node the applier, under a new grant.
+    fn assign(&mut self, node: usize) {
         self.grants += 1;
-        self.grants
+        self.applier = Some(Applier {
+            node,
+            grant: self.grants,
+        });
     }
 
+    /// Gives the present applier a new grant, which outdates its earlier task and reports.
     fn renew_grant(&mut self) {
-        if let Some((node, _)) = self.applier {
-            self.applier = Some((node, self.next_grant()));
+        if let Some(applier) = self.applier {
+            self.assign(applier.node);
         }
     }
 
@@ -171,10 +183,7 @@ impl World {
                 self.changed_since_set = false;
                 self.renew_grant();
             }
-            Action::Assign(node) => {
-                let grant = self.next_grant();
-                self.applier = Some((node, grant));
-            }
+            Action::Assign(node) => self.assign(node),
             Action::MarkApplied => self.mark_applied(setup)?,
             Action::DeliverSpec(node) => self.nodes[node].task = self.task(node),
             Action::DeliverReport(node) => self.reports[node] = self.nodes[node].completed_task,
@@ -194,7 +203,9 @@ impl World {
             Action::Confirm(node) => {
                 let pending_write = self.nodes[node].pending_write.as_mut()?;
                 pending_write.confirmed = true;
-                if self.applier != Some((node, pending_write.task.grant)) {
+                // The agent drops the write if the leader no longer has this grant for it.
+                let grant = pending_write.task.grant;
+                if self.applier != Some(Applier { node, grant }) {
                     self.nodes[node].pending_write = None;
                 }
             }
@@ -218,7 +229,7 @@ impl World {
     }
 
     fn mark_applied(&mut self, setup: &Setup) -> Option<()> {
-        let (node, grant) = self.applier?;
+        let Applier { node, grant } = self.applier?;
         let report = self.reports[node]?;
         let is_current = report.grant == grant || setup.has_mutant(Mutant::AnswerUnchecked);
         if self.applied || !is_current {
@@ -276,9 +287,9 @@ impl World {
 
     fn can_assign(&self, setup: &Setup, node: usize) -> bool {
         // The leader waits until the former applier's lease has ended.
-        let is_vacant = self.applier.is_none_or(|(former, _)| {
-            former != node
-                && (!self.nodes[former].has_lease || setup.has_mutant(Mutant::LeaseIgnored))
+        let is_vacant = self.applier.is_none_or(|former| {
+            former.node != node
+                && (!self.nodes[former.node].has_lease || setup.has_mutant(Mutant::LeaseIgnored))
         });
         // The limit keeps the number of states finite. A revision takes up to two grants.
         let max_grants = 2 * setup.revisions + 2;
@@ -331,16 +342,11 @@ impl Model for Setup {
             if world.restarts > 0 {
                 actions.push(Action::Restart(node));
             }
-            match (
-                &world.nodes[node].pending_write,
-                world.nodes[node].has_lease,
-            ) {
-                (Some(pending_write), _) if pending_write.confirmed => {
-                    actions.push(Action::Write(node))
-                }
-                (Some(_), _) => actions.push(Action::Confirm(node)),
-                (None, true) => actions.push(Action::Compare(node)),
-                (None, false) => {}
+            match world.nodes[node].pending_write {
+                Some(write) if write.confirmed => actions.push(Action::Write(node)),
+                Some(_) => actions.push(Action::Confirm(node)),
+                None if world.nodes[node].has_lease => actions.push(Action::Compare(node)),
+                None => {}
             }
             if !world.nodes[node].has_lease {
                 actions.push(Action::RenewLease(node));

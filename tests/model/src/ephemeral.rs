@@ -15,13 +15,15 @@ mod leader;
 use stateright::{Model, Property};
 
 use crate::cluster::Kind;
-use crate::mask::{Mask, NODES, bit, is_subset, nodes};
-use leader::{Cluster, Command, Report, Spec, Start, WAVES};
+use crate::mask::{EMPTY, Mask, NODES, bit, insert, is_subset, nodes, overlaps, remove, without};
+use leader::{CANARY_WAVE, Cluster, Command, LAST_WAVE, Report, Spec, Start, WAVES};
+
+// The names of the invariants.
 
 /// A wave of an install passes only if a node that is still present has proved the release. While
 /// other nodes wait, that proof must come from this wave.
 pub const PROOF: &str = "proof";
-/// An operation names every silent node that it has not reached.
+/// An operation lists in its result every silent node that it has not reached.
 pub const NAMED: &str = "named";
 /// A goodbye, or a decision about silence, never removes an agent that has started since.
 pub const GOODBYE: &str = "goodbye";
@@ -63,7 +65,7 @@ pub enum Mutant {
     StaleGoodbyeCounts,
     /// A verdict on a former node counts for the one that has its name now.
     FormerVerdictCounts,
-    /// A leftover is forgotten on the word of a former node of that name.
+    /// The report of a former node of the same name counts as proof that a leftover is gone.
     FormerLeftoverCounts,
 }
 
@@ -226,9 +228,11 @@ impl World {
             }
             for has_plugin in [false, true] {
                 actions.push(Action::Start { node, has_plugin });
-                // An agent that has had a session rejects the spec of a lagging member.
+                // A restart changes what the pod has only if it boots with the spec of a lagging
+                // member. An agent that has had a session rejects such a spec.
                 let is_possible = pod.spec.is_none() || has_plugin == pod.has_plugin;
-                if pod.start.boot > 0 && is_possible {
+                let has_run_before = pod.start.boot > 0;
+                if has_run_before && is_possible {
                     actions.push(Action::Restart { node, has_plugin });
                 }
             }
@@ -239,7 +243,7 @@ impl World {
         match action {
             Action::Request(kind) => {
                 self.requests_made += 1;
-                self.proved = [0; WAVES];
+                self.proved = [EMPTY; WAVES];
                 self.commit(setup, Command::Begin(kind));
             }
             Action::Propose(command) => self.commit(setup, command),
@@ -335,7 +339,10 @@ impl World {
 
         match command {
             Command::Arrive { node, .. } => {
-                self.proved = self.proved.map(|proved| proved & !bit(node))
+                // The proofs of a former node of this name no longer count.
+                for proved in &mut self.proved {
+                    remove(proved, node);
+                }
             }
             Command::Excuse { node, start } | Command::Forget { node, start } => {
                 self.require(
@@ -357,29 +364,28 @@ impl World {
                 let is_same_node =
                     before.records[node].is_some_and(|record| record.arrival == arrival);
                 if is_same_node {
-                    self.proved[wave] |= bit(node);
+                    insert(&mut self.proved[wave], node);
                 }
             }
-            Command::Advance { wave, .. } => {
-                let Some(install) = before
-                    .operation
-                    .filter(|operation| operation.kind == Kind::Install)
-                else {
-                    return;
-                };
-                let others_wait = wave == 0 && install.waves[1].open != 0;
-                let proved = if others_wait {
-                    self.proved[wave]
-                } else {
-                    self.proved[wave] | self.proved[0]
-                };
-                self.require(PROOF, proved & before.present() != 0);
-            }
+            Command::Advance { wave, .. } => self.check_wave_is_proved(&before, wave),
             Command::Finish { .. } => {
-                let missed = before.silent() & !self.proved[0] & !self.proved[1];
+                let reached = self.proved[CANARY_WAVE] | self.proved[LAST_WAVE];
+                let missed = without(before.silent(), reached);
                 self.require(NAMED, is_subset(missed, self.cluster.missed_nodes));
             }
             _ => {}
+        }
+    }
+
+    /// Checks [`PROOF`] for a wave that has just passed. `before` is the state in which it passed.
+    fn check_wave_is_proved(&mut self, before: &Cluster, wave: usize) {
+        let is_install = before
+            .operation
+            .is_some_and(|operation| operation.kind == Kind::Install);
+        if is_install {
+            // The canary wave needs a proof of its own. The last wave may also rely on the canary.
+            let proved = self.proved[wave] | self.proved[CANARY_WAVE];
+            self.require(PROOF, overlaps(proved, before.present()));
         }
     }
 
@@ -390,15 +396,33 @@ impl World {
         }
     }
 
-    /// The connected pods, once no inevitable event changes anything. Until then, no pods.
-    fn settled_pods<'a>(&'a self, setup: &Setup) -> impl Iterator<Item = &'a Pod> + use<'a> {
-        let is_settled = self
-            .inevitable_actions(setup)
+    /// Whether nothing is left to do: no inevitable event would change the state.
+    fn is_at_rest(&self, setup: &Setup) -> bool {
+        self.inevitable_actions(setup)
             .into_iter()
-            .all(|action| setup.next_state(self, action).is_none());
+            .all(|action| setup.next_state(self, action).is_none())
+    }
+
+    fn connected_pods(&self) -> impl Iterator<Item = &Pod> {
         self.pods
             .iter()
-            .filter(move |pod| is_settled && pod.state == PodState::Connected)
+            .filter(|pod| pod.state == PodState::Connected)
+    }
+
+    /// Whether the state violates [`EXACT`].
+    fn has_lasting_mismatch(&self, setup: &Setup) -> bool {
+        self.cluster.operation.is_none()
+            && self.is_at_rest(setup)
+            && self
+                .connected_pods()
+                .any(|pod| pod.has_plugin != self.cluster.installed)
+    }
+
+    /// Whether the state violates [`ENDS`].
+    fn has_stuck_operation(&self, setup: &Setup) -> bool {
+        self.cluster.operation.is_some()
+            && self.is_at_rest(setup)
+            && self.connected_pods().next().is_some()
     }
 }
 
@@ -416,7 +440,7 @@ impl Model for Setup {
             delayed: None,
             requests_made: 0,
             budget: self.budget,
-            proved: [0; WAVES],
+            proved: [EMPTY; WAVES],
             violation: None,
         };
         for node in nodes(self.running) {
@@ -459,22 +483,21 @@ impl Model for Setup {
             Property::always(NAMED, |_, world: &World| world.violation != Some(NAMED)),
             Property::always(GOODBYE, |_, world: &World| world.violation != Some(GOODBYE)),
             Property::always(EXACT, |setup: &Self, world: &World| {
-                world.cluster.operation.is_some()
-                    || world
-                        .settled_pods(setup)
-                        .all(|pod| pod.has_plugin == world.cluster.installed)
+                !world.has_lasting_mismatch(setup)
             }),
             Property::always(ENDS, |setup: &Self, world: &World| {
-                world.cluster.operation.is_none() || world.settled_pods(setup).next().is_none()
+                !world.has_stuck_operation(setup)
             }),
             Property::sometimes(ALL_DONE, |setup: &Self, world: &World| {
                 world.requests_made == setup.requests.len() && world.cluster.operation.is_none()
             }),
             Property::sometimes(WAVE_REFILLED, |_, world: &World| {
-                world.goodbyes[0].is_some() && world.proved[0] & !bit(0) != 0
+                let first_canary = 0;
+                let replacements = without(world.proved[CANARY_WAVE], bit(first_canary));
+                world.goodbyes[first_canary].is_some() && replacements != EMPTY
             }),
             Property::sometimes(SILENT_NODE_NAMED, |_, world: &World| {
-                world.cluster.missed_nodes != 0
+                world.cluster.missed_nodes != EMPTY
             }),
             Property::sometimes(LEFTOVER, |_, world: &World| {
                 world.cluster.records.iter().flatten().any(|r| r.leftover)

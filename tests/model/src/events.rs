@@ -5,14 +5,15 @@ use stateright::{Model, Property};
 use crate::cluster::{Kind, Phase};
 use crate::command::Command;
 use crate::invariants::Invariant;
-use crate::mask::NODES;
+use crate::mask::{EMPTY, NODES};
 use crate::setup::{Goal, Setup};
 use crate::world::World;
 
 mod faults;
 mod step;
 
-/// One event.
+/// One event. A lone number is the index of a node, except in `CommitDelayed`, where it is that of
+/// the proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The leader proposes a command, which is committed at once.
@@ -72,7 +73,7 @@ impl Model for Setup {
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
         // A path ends at its first violation.
-        if world.history.violations != 0 {
+        if world.history.has_violation() {
             return;
         }
         faults::add_decisions(self, world, actions);
@@ -115,7 +116,7 @@ impl Model for Setup {
 pub const STUCK: &str = "Stuck";
 
 fn is_stuck(setup: &Setup, world: &World) -> bool {
-    if world.cluster.lock.is_none() || world.history.violations != 0 {
+    if world.cluster.lock.is_none() || world.history.has_violation() {
         return false;
     }
     let mut actions = Vec::new();
@@ -145,20 +146,22 @@ fn goal_property(goal: Goal) -> Property<Setup> {
         },
         Goal::Compensated => |_, world| has_ended_as(world, Kind::Remove, Phase::Compensated),
         Goal::RecreatedThenDone => |_, world| {
-            world.history.recreated && has_ended_as(world, Kind::Remove, Phase::Succeeded)
+            world.history.recreated_after_detach
+                && has_ended_as(world, Kind::Remove, Phase::Succeeded)
         },
         Goal::LeftThenInstalled => |_, world| {
-            world.cluster.gone != 0 && has_ended_as(world, Kind::Install, Phase::Succeeded)
+            world.cluster.gone != EMPTY && has_ended_as(world, Kind::Install, Phase::Succeeded)
         },
         Goal::LeftThenDone => |_, world| {
-            world.cluster.gone != 0 && has_ended_as(world, Kind::Remove, Phase::Succeeded)
+            world.cluster.gone != EMPTY && has_ended_as(world, Kind::Remove, Phase::Succeeded)
         },
         Goal::LeftThenCompensated => |_, world| {
-            world.cluster.gone != 0 && has_ended_as(world, Kind::Remove, Phase::Compensated)
+            world.cluster.gone != EMPTY && has_ended_as(world, Kind::Remove, Phase::Compensated)
         },
-        Goal::JoinedThenDone => {
-            |_, world| world.history.joined && has_ended_as(world, Kind::Remove, Phase::Succeeded)
-        }
+        Goal::JoinedThenDone => |_, world| {
+            world.history.joined_while_disabling
+                && has_ended_as(world, Kind::Remove, Phase::Succeeded)
+        },
     };
     Property::sometimes(goal.name(), is_reached)
 }

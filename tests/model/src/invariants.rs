@@ -31,7 +31,7 @@ mod state;
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind, StepPhase};
 use crate::command::Command;
 use crate::machine::Machine;
-use crate::mask::{is_subset, nodes};
+use crate::mask::{EMPTY, is_subset, nodes, overlaps};
 use crate::world::World;
 
 pub(crate) use state::{check_agent_step, check_state, check_verdicts};
@@ -87,17 +87,25 @@ pub struct History {
     /// A bit for each violated invariant.
     pub violations: u16,
     /// An entity was re-created after the detach barrier.
-    pub recreated: bool,
+    pub recreated_after_detach: bool,
     /// A node joined while the plugin was being disabled.
-    pub joined: bool,
+    pub joined_while_disabling: bool,
 }
 
 impl History {
     /// Records a violation of the invariant unless the condition holds.
     pub fn require(&mut self, invariant: Invariant, holds: bool) {
         if !holds {
-            self.violations |= 1 << invariant as u16;
+            self.record_violation(invariant);
         }
+    }
+
+    pub fn record_violation(&mut self, invariant: Invariant) {
+        self.violations |= 1 << invariant as u16;
+    }
+
+    pub fn has_violation(&self) -> bool {
+        self.violations != 0
     }
 }
 
@@ -159,10 +167,15 @@ fn keeps_results(before: &Cluster, after: &Cluster) -> bool {
 }
 
 fn operation_keeps_results(old: &Operation, new: &Operation) -> bool {
-    let mut steps = old.steps.iter().zip(&new.steps);
-    (!old.phase.has_ended() || old.phase == new.phase)
-        && is_subset(old.recorded, new.recorded)
-        && steps.all(|(old, new)| !old.is_over() || old.phase == new.phase)
+    if old.phase.has_ended() && old.phase != new.phase {
+        return false;
+    }
+    for (old_step, new_step) in old.steps.iter().zip(&new.steps) {
+        if old_step.is_over() && old_step.phase != new_step.phase {
+            return false;
+        }
+    }
+    is_subset(old.recorded, new.recorded)
 }
 
 /// Whether a node really is in the state that a step was to bring about.
@@ -170,8 +183,9 @@ fn has_completed(machine: &Machine, operation: Kind, step: StepKind) -> bool {
     match step {
         StepKind::Stage => machine.has_files,
         StepKind::Enable => machine.kong.loaded,
-        StepKind::Restore => machine.kong.loaded == (operation == Kind::Remove),
-        StepKind::Disable => !machine.kong.loaded,
+        // Undoing a removal loads the plugin again; undoing an install unloads it.
+        StepKind::Restore if operation == Kind::Remove => machine.kong.loaded,
+        StepKind::Restore | StepKind::Disable => !machine.kong.loaded,
         StepKind::Purge | StepKind::Unstage => machine.is_clean(),
         StepKind::Detach | StepKind::Reattach => true,
     }
@@ -195,9 +209,10 @@ fn check_barrier(history: &mut History, world: &World, operation: &Operation, fr
         return;
     };
     let is_unload_barrier = next.kind == StepKind::Purge;
-    let is_admin_fence = step.members & cluster.admins != 0 && next.members & cluster.admins == 0;
+    let is_admin_fence =
+        overlaps(step.members, cluster.admins) && !overlaps(next.members, cluster.admins);
     if is_unload_barrier {
-        history.require(Invariant::I2, world.entities == 0);
+        history.require(Invariant::I2, world.entities == EMPTY);
         for node in nodes(cluster.staying() & operation.members()) {
             history.require(Invariant::I1, !world.machines[node].kong.runs_plugin());
         }
@@ -205,7 +220,7 @@ fn check_barrier(history: &mut History, world: &World, operation: &Operation, fr
         // A node that has joined since may accept entities until its own step is over.
         let accepts_entities =
             nodes(cluster.staying() & cluster.admins).any(|node| world.machines[node].kong.loaded);
-        history.require(Invariant::I2, world.entities == 0 || accepts_entities);
+        history.require(Invariant::I2, world.entities == EMPTY || accepts_entities);
     }
 }
 
@@ -241,5 +256,5 @@ pub(crate) fn has_detached_once(operation: &Operation) -> bool {
     operation
         .steps
         .iter()
-        .any(|s| s.kind == StepKind::Detach && s.phase == StepPhase::Done)
+        .any(|step| step.kind == StepKind::Detach && step.phase == StepPhase::Done)
 }

@@ -1,7 +1,11 @@
 //! A node in the model: its Kong, its disk, its agent, and the messages between agent and leader.
 //!
 //! The model has one plugin, so most facts are booleans that say whether a place has that plugin.
+//!
+//! A *spec* is the state that the leader wants on the node, and its *grant* identifies the decision
+//! behind it. An *entity* is a configuration of the plugin in Kong.
 
+use crate::cluster::NO_GRANT;
 use crate::mask::Mask;
 use crate::spec::Spec;
 
@@ -79,7 +83,7 @@ pub struct Ledger {
     pub spec: Spec,
     /// The plugin was verified as loaded.
     pub proven: bool,
-    /// The grant under which the agent gave up; 0 if it did not.
+    /// The grant under which the agent gave up; [`NO_GRANT`] if it did not.
     pub failed: u8,
 }
 
@@ -154,9 +158,10 @@ impl Machine {
         let disk = Ledger {
             spec,
             proven: installed,
-            failed: 0,
+            failed: NO_GRANT,
         };
         let specs_in_flight = [Some(spec), None];
+        // An agent that has received a spec is in its first start.
         let boot = u8::from(spec.generation > 0);
         Self {
             kong,
@@ -185,7 +190,7 @@ impl Machine {
             listed: self.kong.in_conf || self.kong.prepared,
             has_files: self.has_files,
             old_workers: self.kong.old_workers,
-            failed: spec.grant != 0 && self.disk.failed == spec.grant,
+            failed: spec.grant != NO_GRANT && self.disk.failed == spec.grant,
             task: self.task,
         }
     }

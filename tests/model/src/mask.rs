@@ -6,6 +6,9 @@ pub type Mask = u8;
 /// How many nodes there can be.
 pub const NODES: usize = 3;
 
+/// The set without members.
+pub const EMPTY: Mask = 0;
+
 /// The set that has only member `n`.
 pub fn bit(n: usize) -> Mask {
     1 << n
@@ -18,6 +21,24 @@ pub fn has(mask: Mask, n: usize) -> bool {
 /// Whether every member of `part` is in `whole`.
 pub fn is_subset(part: Mask, whole: Mask) -> bool {
     part & !whole == 0
+}
+
+/// Whether the two sets have a member in common.
+pub fn overlaps(one: Mask, other: Mask) -> bool {
+    one & other != EMPTY
+}
+
+/// The members of `mask` that are not in `excluded`.
+pub fn without(mask: Mask, excluded: Mask) -> Mask {
+    mask & !excluded
+}
+
+pub fn insert(mask: &mut Mask, n: usize) {
+    *mask |= bit(n);
+}
+
+pub fn remove(mask: &mut Mask, n: usize) {
+    *mask &= !bit(n);
 }
 
 /// The set of the nodes that satisfy a predicate.

@@ -5,7 +5,7 @@
 //! the barrier once every node has one. The module `detach` has the steps that work on entities.
 //!
 //! A dispatch gives a node a *grant*, and only a report with that grant counts. A [`Mask`] is a bit
-//! set of nodes, so 0 means "no node". `has_mutant` is true only in a test that plants that bug.
+//! set of nodes. `has_mutant` is true only in a test that plants that bug.
 
 mod detach;
 
@@ -15,7 +15,7 @@ use crate::apply::reroute::final_phase;
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind};
 use crate::command::Command;
 use crate::machine::Report;
-use crate::mask::{Mask, NODES, bit, lowest, nodes, nodes_where};
+use crate::mask::{EMPTY, Mask, NODES, insert, lowest, nodes, overlaps, without};
 use crate::runbook;
 use crate::setup::{Mutant, Setup};
 
@@ -60,7 +60,7 @@ impl Round<'_> {
             });
         };
 
-        match self.watch_entities(id, operation, step) {
+        match self.plan_entity_work(id, operation, step) {
             Next::Propose(command) => return Some(command),
             Next::Wait => return None,
             Next::Continue => {}
@@ -71,12 +71,12 @@ impl Round<'_> {
             _ => {}
         }
 
-        if let Some(verdicts) = self.settle(id, operation, step) {
+        if let Some(verdicts) = self.plan_verdicts(id, operation, step) {
             return Some(verdicts);
         }
         let is_installing =
             operation.kind == Kind::Install && operation.phase == Phase::Progressing;
-        if is_installing && step.failed != 0 {
+        if is_installing && step.failed != EMPTY {
             return Some(Command::Reroute {
                 operation: id,
                 from: operation.cursor,
@@ -84,10 +84,10 @@ impl Round<'_> {
                 steps: runbook::rollback(self.cluster, operation),
             });
         }
-        if step.unsettled() == 0 {
-            return self.pass_barrier(id, operation, step);
+        if step.is_settled() {
+            return self.plan_barrier(id, operation, step);
         }
-        self.dispatch(id, operation, step)
+        self.plan_dispatch(id, operation, step)
     }
 
     /// The node's report, if it comes from the registered start of its agent. Earlier reports prove
@@ -116,23 +116,24 @@ impl Round<'_> {
     }
 
     /// Proposes verdicts on the dispatched nodes that have proved the step, or failed in it.
-    fn settle(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
-        let mut verified = 0;
-        let mut failed = 0;
-        for node in nodes(step.unsettled() & step.dispatched()) {
+    fn plan_verdicts(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
+        let mut verified = EMPTY;
+        let mut failed = EMPTY;
+        for node in nodes(step.acting()) {
             let Some(report) = self.report_for_grant(node, step.grants[node]) else {
                 continue;
             };
             if self.is_proven(operation.kind, step.kind, report)
                 || self.setup.has_mutant(Mutant::AppliedCountsAsVerified)
             {
-                verified |= bit(node);
+                insert(&mut verified, node);
             } else if report.failed && !step.kind.must_succeed() {
-                failed |= bit(node);
+                insert(&mut failed, node);
             }
         }
         let step = operation.cursor;
-        (verified | failed != 0).then_some(Command::Settle {
+        let has_verdicts = verified != EMPTY || failed != EMPTY;
+        has_verdicts.then_some(Command::Settle {
             operation: id,
             step,
             verified,
@@ -140,7 +141,7 @@ impl Round<'_> {
         })
     }
 
-    fn pass_barrier(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
+    fn plan_barrier(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
         if step.kind == StepKind::Disable && !self.may_end_disable(operation, step) {
             return None;
         }
@@ -161,9 +162,9 @@ impl Round<'_> {
         };
         let admins = self.cluster.admins;
         let is_unload_barrier = next.kind == StepKind::Purge;
-        // A step whose nodes have all left may have had the Admin APIs.
-        let is_admin_fence =
-            (step.members & admins != 0 || step.members == 0) && next.members & admins == 0;
+        // If all nodes of the step have left, they may have been those with an Admin API.
+        let may_have_had_admins = overlaps(step.members, admins) || step.members == EMPTY;
+        let is_admin_fence = may_have_had_admins && !overlaps(next.members, admins);
         let needs_scan =
             (is_unload_barrier || is_admin_fence) && !self.setup.has_mutant(Mutant::SkipAdminFence);
         if needs_scan && !self.has_fresh_empty_scan(operation) {
@@ -183,27 +184,27 @@ impl Round<'_> {
 
     /// Dispatches nodes; for a reload only one at a time. A node that gave up in a step that must
     /// succeed tries again.
-    fn dispatch(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
-        let acting = step.unsettled() & step.dispatched();
-        let waiting = step.unsettled() & !acting;
-        let mut nodes = if !step.kind.reloads() {
+    fn plan_dispatch(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
+        let waiting = without(step.unsettled(), step.dispatched());
+        let mut selected = if !step.kind.reloads() {
             waiting
-        } else if acting == 0 {
+        } else if step.acting() == EMPTY {
             lowest(waiting)
         } else {
-            0
+            EMPTY
         };
         if step.kind.must_succeed() {
-            let failed = nodes_where(|node| {
-                self.report_for_grant(node, step.grants[node])
-                    .is_some_and(|report| report.failed)
-            });
-            nodes |= acting & failed;
+            for node in nodes(step.acting()) {
+                let report = self.report_for_grant(node, step.grants[node]);
+                if report.is_some_and(|report| report.failed) {
+                    insert(&mut selected, node);
+                }
+            }
         }
-        (nodes != 0).then_some(Command::Dispatch {
+        (selected != EMPTY).then_some(Command::Dispatch {
             operation: id,
             step: operation.cursor,
-            nodes,
+            nodes: selected,
         })
     }
 

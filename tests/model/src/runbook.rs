@@ -4,7 +4,7 @@
 //! enable it last and disable it first.
 
 use crate::cluster::{Cluster, Kind, Operation, Step, StepKind};
-use crate::mask::Mask;
+use crate::mask::{EMPTY, Mask};
 use crate::setup::{Mutant, Setup};
 
 /// When the nodes with an Admin API change.
@@ -34,7 +34,7 @@ fn removal_steps(setup: &Setup, cluster: &Cluster, nodes: Mask) -> Vec<Step> {
         Order::AdminsFirst
     };
     // `Detach` has no nodes, because the applier performs it.
-    let mut steps = vec![Step::new(StepKind::Detach, 0)];
+    let mut steps = vec![Step::new(StepKind::Detach, EMPTY)];
     steps.extend(waves(cluster, StepKind::Disable, nodes, order));
     steps.push(Step::new(StepKind::Purge, nodes));
     steps
@@ -55,7 +55,7 @@ fn waves(
     };
     waves
         .into_iter()
-        .filter(|wave| *wave != 0)
+        .filter(|wave| *wave != EMPTY)
         .map(move |wave| Step::new(kind, wave))
 }
 
@@ -73,7 +73,7 @@ pub fn rollback(cluster: &Cluster, operation: &Operation) -> Vec<Step> {
         Kind::Install => {
             let enabled = operation.dispatched_in(&[StepKind::Enable]) & staying;
             let staged = operation.dispatched_in(&[StepKind::Stage, StepKind::Enable]) & staying;
-            if enabled != 0 {
+            if enabled != EMPTY {
                 steps.push(Step::new(StepKind::Restore, enabled));
             }
             steps.push(Step::new(StepKind::Unstage, staged));
@@ -87,7 +87,7 @@ pub fn rollback(cluster: &Cluster, operation: &Operation) -> Vec<Step> {
                 disabled,
                 Order::AdminsLast,
             ));
-            steps.push(Step::new(StepKind::Reattach, 0));
+            steps.push(Step::new(StepKind::Reattach, EMPTY));
         }
     }
     steps

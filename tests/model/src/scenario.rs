@@ -2,9 +2,12 @@
 //!
 //! The number of states grows quickly with each node and fault. So each scenario combines only a
 //! few faults, and lists the goals that must be reachable with them.
+//!
+//! A `budget` says how often each fault may happen; [`Budget`] explains the faults. An *entity* is
+//! a configuration of the plugin in Kong.
 
 use crate::cluster::Kind;
-use crate::mask::Mask;
+use crate::mask::{EMPTY, Mask};
 use crate::setup::{Budget, Goal, Setup};
 
 // Sets of nodes. Unless a scenario sets `admins`, only node 0 has an Admin API.
@@ -12,6 +15,9 @@ const NODE_0: Mask = 0b001;
 const NODES_0_1: Mask = 0b011;
 const NODES_0_2: Mask = 0b101;
 const ALL_THREE: Mask = 0b111;
+
+const ONE_ENTITY: Mask = 0b01;
+const TWO_ENTITIES: Mask = 0b11;
 
 const RECREATION_GOALS: &[Goal] = &[Goal::Done, Goal::RecreatedThenDone];
 const ABORT_GOALS: &[Goal] = &[Goal::Done, Goal::Aborted, Goal::Compensated];
@@ -38,7 +44,7 @@ const REMOVE: Setup = Setup {
     admins: NODE_0,
     members: NODES_0_1,
     installed: true,
-    entities: 0b01,
+    entities: ONE_ENTITY,
     requests: &[Kind::Remove],
     budget: NO_FAULTS,
     goals: &[Goal::Done],
@@ -48,7 +54,7 @@ const REMOVE: Setup = Setup {
 const INSTALL: Setup = Setup {
     name: "install",
     installed: false,
-    entities: 0,
+    entities: EMPTY,
     requests: &[Kind::Install],
     goals: &[Goal::Installed],
     ..REMOVE
@@ -371,7 +377,7 @@ pub const ENDLESS: &[Setup] = &[
     Setup {
         name: "everything",
         admins: NODES_0_2,
-        entities: 0b11,
+        entities: TWO_ENTITIES,
         budget: Budget {
             crashes: 1,
             recreations: 1,

@@ -1,9 +1,9 @@
 //! The model's `node_spec`: computes the desired state of a node from the replicated state.
 //!
-//! A node is *dispatched* for a step when the leader gives it a nonzero *grant*. The *applier* is
+//! A node is *dispatched* for a step when the leader gives it a *grant*. The *applier* is
 //! the one node that deletes and re-creates entities.
 
-use crate::cluster::{Cluster, Kind, Operation, Phase, StepKind, StepPhase};
+use crate::cluster::{Cluster, Kind, NO_GRANT, Operation, Phase, StepKind, StepPhase};
 use crate::mask::Mask;
 use crate::setup::{Mutant, Setup};
 
@@ -78,7 +78,7 @@ pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
 
     for step in &operation.steps {
         let grant = step.grants[node];
-        if grant == 0 {
+        if grant == NO_GRANT {
             continue;
         }
         spec.grant = grant;
@@ -109,7 +109,7 @@ fn is_past_unload_barrier(operation: &Operation) -> bool {
         && operation.phase == Phase::Progressing
         && operation
             .current_step()
-            .is_none_or(|s| s.kind == StepKind::Purge)
+            .is_none_or(|step| step.kind == StepKind::Purge)
         && operation.has_passed(StepKind::Disable)
 }
 

@@ -3,15 +3,18 @@
 //!
 //! The checker clones a [`World`] for each event. The parts that most events leave alone are shared
 //! through `Arc`. `has_mutant` is true only in a test that plants that bug.
+//!
+//! Each start of an agent has a *boot* number. The *applier* is the one node that may change
+//! *entities*, the plugin's configurations in Kong, and only while it has a lease.
 
 use std::sync::Arc;
 
 use crate::apply::apply;
-use crate::cluster::{Applier, Cluster};
+use crate::cluster::{Applier, Cluster, NO_GRANT, UNREGISTERED};
 use crate::command::Command;
 use crate::invariants::{self, History, Invariant};
 use crate::machine::{Machine, Report};
-use crate::mask::{Mask, NODES, has, nodes, nodes_where};
+use crate::mask::{EMPTY, Mask, NODES, has, nodes, nodes_where};
 use crate::plan::{Inventory, Round};
 use crate::setup::{Budget, Mutant, Setup};
 use crate::spec::node_spec;
@@ -43,14 +46,19 @@ pub struct Deposed {
 impl World {
     /// The first state: each member has registered, matches its spec, and has reported that.
     pub fn new(setup: &Setup) -> Self {
-        // A boot number counts the starts of an agent; 0 means that its node is not registered.
-        let boots = std::array::from_fn(|node| u8::from(has(setup.members, node)));
+        let boots = std::array::from_fn(|node| {
+            if has(setup.members, node) {
+                1
+            } else {
+                UNREGISTERED
+            }
+        });
         let cluster = Cluster {
             generation: 1,
             admins: setup.admins,
             boots,
-            gone: 0,
-            leaving: [0; crate::mask::NODES],
+            gone: EMPTY,
+            leaving: [NO_GRANT; NODES],
             installed: setup.installed,
             idle_grant: 1,
             lock: None,
@@ -85,13 +93,15 @@ impl World {
         }
     }
 
-    /// Commits a command, which the guards check now. Returns whether it changed anything.
+    /// Applies a command unless its guards reject it, sends the new specs, and checks the
+    /// invariants. Returns whether the command changed the state.
     pub fn commit(&mut self, setup: &Setup, command: &Command) -> bool {
         let mut cluster = Cluster::clone(&self.cluster);
         if apply(setup, &mut cluster, command).is_err() {
             return false;
         }
         let before = std::mem::replace(&mut self.cluster, Arc::new(cluster));
+        // `scanned` means that a scan has arrived since the last verdict, so a verdict resets it.
         if matches!(command, Command::Settle { .. }) && self.inventory.scanned {
             Arc::make_mut(&mut self.inventory).scanned = false;
         }
@@ -133,7 +143,9 @@ impl World {
         nodes_where(|node| !self.machines[node].has_lease)
     }
 
-    /// Delivers a report to the leader. Returns whether that changed anything.
+    /// Delivers the node's newest report to the leader, or with `from_former_boot` one from before
+    /// its agent's last restart. The leader registers a new start, grants the lease, and stores the
+    /// report. Returns whether any of that changed the state.
     pub fn deliver_report(&mut self, setup: &Setup, node: usize, from_former_boot: bool) -> bool {
         let machine = &self.machines[node];
         let report = if from_former_boot {
@@ -146,7 +158,7 @@ impl World {
         };
         let accepts_any_boot = setup.has_mutant(Mutant::NoIncarnationCheck);
         let known_boot = self.cluster.boots[node];
-        let is_unregistered = known_boot == 0;
+        let is_unregistered = known_boot == UNREGISTERED;
         if (is_unregistered || report.boot < known_boot) && !accepts_any_boot {
             return false;
         }
@@ -199,7 +211,7 @@ impl World {
         let machine = &self.machines[node];
         let task = machine.disk.spec.task;
         let is_current_applier = self.applier().is_some_and(|applier| {
-            applier.node == node && task.is_none_or(|t| t.grant == applier.grant)
+            applier.node == node && task.is_none_or(|task| task.grant == applier.grant)
         });
         report.boot == machine.boot
             && (is_current_applier || setup.has_mutant(Mutant::LeaseOfTheStream))

@@ -6,8 +6,8 @@
 //! [`Mask`] is a bit set, and a [`Mutant`] is a bug that a test plants.
 
 use super::{ApplyResult, Rejected, guard};
-use crate::cluster::{Applier, Cluster, Kind, Operation, Phase, StepKind, StepPhase};
-use crate::mask::{Mask, bit, is_subset, nodes};
+use crate::cluster::{Applier, Cluster, Kind, NO_GRANT, Operation, Phase, StepKind, StepPhase};
+use crate::mask::{EMPTY, Mask, insert, is_subset, nodes};
 use crate::setup::{Mutant, Setup};
 
 /// A copy of the operation, if it is running and its cursor is still at `step`.
@@ -32,8 +32,8 @@ fn ensure_in_order(setup: &Setup, operation: &Operation, step: usize) -> ApplyRe
     let earlier_steps = &operation.steps[..step];
     guard(earlier_steps.iter().all(crate::cluster::Step::is_over))?;
     let has_succeeded = |kind: StepKind| {
-        let last = earlier_steps.iter().rev().find(|s| s.kind == kind);
-        last.is_some_and(|s| s.phase == StepPhase::Done)
+        let last = earlier_steps.iter().rev().find(|step| step.kind == kind);
+        last.is_some_and(|step| step.phase == StepPhase::Done)
     };
     guard(match operation.steps[step].kind {
         StepKind::Disable => has_succeeded(StepKind::Detach),
@@ -73,18 +73,17 @@ pub(super) fn settle(
 ) -> ApplyResult {
     let mut operation = operation_at_step(setup, cluster, id, step)?;
     let current = &mut operation.steps[step];
-    let acting = current.unsettled() & current.dispatched();
-    guard(is_subset(verified | failed, acting))?;
+    guard(is_subset(verified | failed, current.acting()))?;
     current.verified |= verified;
     current.failed |= failed;
 
-    let all_dropped = current.kind == StepKind::Disable && current.unsettled() == 0;
+    let all_dropped = current.kind == StepKind::Disable && current.is_settled();
     if all_dropped
         && let Some(applier) = &mut operation.applier
         && !setup.has_mutant(Mutant::FenceByArrival)
     {
-        // A scan that began before this verdict proves nothing about the time after it. The new
-        // grant asks for another scan.
+        // Until these nodes dropped the plugin, users could create entities through them, and an
+        // earlier scan may have missed those. The new grant asks the applier for another scan.
         cluster.generation += 1;
         applier.grant = cluster.generation;
     }
@@ -96,7 +95,7 @@ pub(super) fn settle(
 pub(super) fn advance(setup: &Setup, cluster: &mut Cluster, id: usize, from: usize) -> ApplyResult {
     let mut operation = operation_at_step(setup, cluster, id, from)?;
     let step = &operation.steps[from];
-    guard(step.unsettled() == 0 && step.failed == 0)?;
+    guard(step.is_settled() && step.failed == EMPTY)?;
     ensure_in_order(setup, &operation, from)?;
 
     operation.steps[from].phase = StepPhase::Done;
@@ -121,7 +120,7 @@ pub(super) fn assign(
     guard(operation.kind == Kind::Remove)?;
     guard(!operation.phase.has_ended())?;
     guard(cluster.is_admin(node))?;
-    let current_grant = operation.applier.map_or(0, |applier| applier.grant);
+    let current_grant = operation.applier.map_or(NO_GRANT, |applier| applier.grant);
     guard(current_grant == former_grant || setup.has_mutant(Mutant::AssignUnchecked))?;
 
     cluster.generation += 1;
@@ -130,7 +129,7 @@ pub(super) fn assign(
         node,
         grant: cluster.generation,
     });
-    operation.appliers |= bit(node);
+    insert(&mut operation.appliers, node);
 
     // The applier performs these steps, so they start without a dispatch.
     let cursor = operation.cursor;

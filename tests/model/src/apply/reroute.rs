@@ -6,7 +6,7 @@
 use super::progress::operation_at_step;
 use super::{ApplyResult, Rejected, guard};
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind, StepPhase};
-use crate::mask::{Mask, is_subset, nodes};
+use crate::mask::{EMPTY, Mask, is_subset, nodes};
 use crate::setup::{Mutant, Setup};
 
 /// Stops at step `from` and continues with `steps`.
@@ -19,30 +19,37 @@ fn replace_remaining_steps(operation: &mut Operation, from: usize, steps: &[Step
     operation.steps.extend(steps);
 }
 
-/// Whether the rollback includes every node that was dispatched, even if its proposer did not know
-/// that yet.
-fn is_valid_rollback(setup: &Setup, staying: Mask, operation: &Operation, steps: &[Step]) -> bool {
-    let is_undone = |changes: &[StepKind], undo: StepKind| {
-        is_subset(
-            operation.dispatched_in(changes) & staying,
-            members_of(steps, undo),
-        )
-    };
-    let is_complete = match operation.kind {
+/// Whether the `rollback` steps include every staying node that the operation has dispatched. More
+/// nodes may have been dispatched since the steps were proposed.
+fn is_valid_rollback(
+    setup: &Setup,
+    staying: Mask,
+    operation: &Operation,
+    rollback: &[Step],
+) -> bool {
+    if setup.has_mutant(Mutant::RollbackUnchecked) {
+        return true;
+    }
+    let restored = members_of(rollback, StepKind::Restore);
+    match operation.kind {
         Kind::Install => {
-            is_undone(&[StepKind::Enable], StepKind::Restore)
-                && is_undone(&[StepKind::Stage, StepKind::Enable], StepKind::Unstage)
+            let enabled = operation.dispatched_in(&[StepKind::Enable]) & staying;
+            let staged = operation.dispatched_in(&[StepKind::Stage, StepKind::Enable]) & staying;
+            let unstaged = members_of(rollback, StepKind::Unstage);
+            is_subset(enabled, restored) && is_subset(staged, unstaged)
         }
-        Kind::Remove => is_undone(&[StepKind::Disable], StepKind::Restore),
-    };
-    is_complete || setup.has_mutant(Mutant::RollbackUnchecked)
+        Kind::Remove => {
+            let disabled = operation.dispatched_in(&[StepKind::Disable]) & staying;
+            is_subset(disabled, restored)
+        }
+    }
 }
 
 fn members_of(steps: &[Step], kind: StepKind) -> Mask {
     steps
         .iter()
         .filter(|step| step.kind == kind)
-        .fold(0, |members, step| members | step.members)
+        .fold(EMPTY, |members, step| members | step.members)
 }
 
 /// Continues with other steps: a removal detaches again, or a failed install rolls back.
@@ -57,9 +64,11 @@ pub(super) fn reroute(
     let mut operation = operation_at_step(setup, cluster, id, from)?;
     let staying = cluster.staying();
     guard(operation.phase == Phase::Progressing && !steps.is_empty())?;
-    match (operation.kind, is_rollback) {
-        (Kind::Remove, false) => guard(!operation.is_irreversible())?,
-        (Kind::Install, true) => guard(is_valid_rollback(setup, staying, &operation, steps))?,
+    match operation.kind {
+        Kind::Remove if !is_rollback => guard(!operation.is_irreversible())?,
+        Kind::Install if is_rollback => {
+            guard(is_valid_rollback(setup, staying, &operation, steps))?
+        }
         _ => return Err(Rejected),
     }
 
@@ -131,11 +140,13 @@ pub(super) fn finish(cluster: &mut Cluster, id: usize, phase: Phase) -> ApplyRes
 
 /// The phase in which an operation ends once all its steps are over.
 pub fn final_phase(operation: &Operation) -> Phase {
-    match (operation.phase, operation.kind, operation.aborted) {
-        (Phase::RollingBack, Kind::Remove, _) => Phase::Compensated,
-        (Phase::RollingBack, Kind::Install, true) => Phase::Aborted,
-        (Phase::RollingBack, Kind::Install, false) => Phase::Failed,
-        _ => Phase::Succeeded,
+    if operation.phase != Phase::RollingBack {
+        return Phase::Succeeded;
+    }
+    match operation.kind {
+        Kind::Remove => Phase::Compensated,
+        Kind::Install if operation.aborted => Phase::Aborted,
+        Kind::Install => Phase::Failed,
     }
 }
 

@@ -10,10 +10,14 @@
 
 use super::{Mutant, Setup};
 use crate::cluster::Kind;
-use crate::mask::{Mask, NODES, bit, has, lowest, nodes, nodes_where};
+use crate::mask::{
+    EMPTY, Mask, NODES, has, insert, lowest, nodes, nodes_where, overlaps, remove, without,
+};
 
 /// An operation changes one node in its first wave, and all others in its second.
 pub const WAVES: usize = 2;
+pub const CANARY_WAVE: usize = 0;
+pub const LAST_WAVE: usize = 1;
 
 /// Identifies a run of an agent: which pod, and which start of its container. Later runs under a
 /// name compare greater.
@@ -81,7 +85,7 @@ pub struct Cluster {
     pub records: [Option<Record>; NODES],
     pub installed: bool,
     pub operation: Option<Operation>,
-    /// The silent nodes that the last operation has named.
+    /// The silent nodes that the last operation did not reach, as listed in its result.
     pub missed_nodes: Mask,
     /// The arrivals under each name, and the operations so far. The product uses log indices.
     arrivals: [u8; NODES],
@@ -143,7 +147,7 @@ impl Cluster {
             records: [None; NODES],
             installed,
             operation: None,
-            missed_nodes: 0,
+            missed_nodes: EMPTY,
             arrivals: [0; NODES],
             operations: 0,
         }
@@ -292,10 +296,10 @@ impl Cluster {
                 });
             }
         }
-        if let Some(node) = nodes(open & !operation.dispatched).next() {
+        if let Some(node) = nodes(without(open, operation.dispatched)).next() {
             return Some(Command::Dispatch { id, wave, node });
         }
-        if open == 0 && !self.lacks_proof(setup) {
+        if open == EMPTY && !self.lacks_proof(setup) {
             return Some(Command::Advance { id, wave });
         }
         None
@@ -330,7 +334,7 @@ impl Cluster {
             Command::Dispatch { id, wave, node } => {
                 let operation = self.operation_at(id, wave)?;
                 guard(has(operation.waves[wave].open, node))?;
-                operation.dispatched |= bit(node);
+                insert(&mut operation.dispatched, node);
             }
             Command::Settle {
                 id,
@@ -343,13 +347,13 @@ impl Cluster {
                 )?;
                 let operation = self.operation_at(id, wave)?;
                 guard(has(operation.waves[wave].open & operation.dispatched, node))?;
-                operation.waves[wave].open &= !bit(node);
-                operation.waves[wave].verified |= bit(node);
+                remove(&mut operation.waves[wave].open, node);
+                insert(&mut operation.waves[wave].verified, node);
             }
             Command::Advance { id, wave } => {
                 guard(!self.lacks_proof(setup))?;
                 let operation = self.operation_at(id, wave)?;
-                guard(operation.waves[wave].open == 0)?;
+                guard(operation.waves[wave].open == EMPTY)?;
                 operation.cursor += 1;
             }
             Command::Finish { id } => self.finish(setup, id)?,
@@ -361,18 +365,21 @@ impl Cluster {
     /// Starts an operation on the present nodes. The lowest one is the canary.
     fn begin(&mut self, kind: Kind) {
         let canary = lowest(self.present());
-        let others = self.present() & !canary;
+        let others = without(self.present(), canary);
         let id = self.operations + 1;
         self.operation = Some(Operation {
             id,
             kind,
-            waves: [canary, others].map(|open| Wave { open, verified: 0 }),
-            cursor: 0,
-            arrived: 0,
-            dispatched: 0,
+            waves: [canary, others].map(|open| Wave {
+                open,
+                verified: EMPTY,
+            }),
+            cursor: CANARY_WAVE,
+            arrived: EMPTY,
+            dispatched: EMPTY,
         });
         self.operations = id;
-        self.missed_nodes = 0;
+        self.missed_nodes = EMPTY;
     }
 
     /// The operation, if it is still running and at this wave.
@@ -395,14 +402,14 @@ impl Cluster {
         self.records[node] = Some(record);
 
         if let Some(operation) = &mut self.operation {
-            operation.arrived |= bit(node);
-            operation.dispatched &= !bit(node);
+            insert(&mut operation.arrived, node);
+            remove(&mut operation.dispatched, node);
             // Proofs in waves that are over are those of a former node.
-            operation.waves[..operation.cursor]
-                .iter_mut()
-                .for_each(|wave| wave.verified &= !bit(node));
+            for wave in &mut operation.waves[..operation.cursor] {
+                remove(&mut wave.verified, node);
+            }
             if operation.cursor < WAVES && !setup.has_mutant(Mutant::ArrivalSkipsOperation) {
-                operation.waves[1].open |= bit(node);
+                insert(&mut operation.waves[LAST_WAVE].open, node);
             }
         }
 
@@ -413,7 +420,8 @@ impl Cluster {
         self.records[node] = Some(Record { leftover, ..record });
     }
 
-    /// Takes the node out of the operation, unless its agent has started again or was replaced.
+    /// Takes the node out of the remaining waves, and returns its record. Returns `None`, which
+    /// rejects the command, if its agent has restarted or was replaced since `start`.
     fn depart(&mut self, setup: &Setup, node: usize, start: Start) -> Option<Record> {
         let record = self.records[node]?;
         let is_same_run =
@@ -423,6 +431,7 @@ impl Cluster {
         Some(record)
     }
 
+    /// Removes the node from the current wave and from those after it.
     fn leave_waves(&mut self, setup: &Setup, node: usize) {
         if setup.has_mutant(Mutant::GoneNodeStays) {
             return;
@@ -431,30 +440,33 @@ impl Cluster {
             return;
         };
         for wave in &mut operation.waves[operation.cursor..] {
-            wave.open &= !bit(node);
-            wave.verified &= !bit(node);
+            remove(&mut wave.open, node);
+            remove(&mut wave.verified, node);
         }
     }
 
     /// Whether the current wave of an install has lost all its nodes.
     fn has_empty_wave(&self, setup: &Setup) -> bool {
-        let is_empty = |operation: Operation| {
-            operation.kind == Kind::Install
-                && operation.waves.get(operation.cursor) == Some(&Wave::default())
+        let Some(operation) = self.operation else {
+            return false;
         };
-        self.operation.is_some_and(is_empty) && !setup.has_mutant(Mutant::EmptyWavePasses)
+        let Some(wave) = operation.waves.get(operation.cursor) else {
+            return false;
+        };
+        let is_empty = wave.open == EMPTY && wave.verified == EMPTY;
+        operation.kind == Kind::Install && is_empty && !setup.has_mutant(Mutant::EmptyWavePasses)
     }
 
     /// Nodes that were verified in the operation since they arrived.
     fn verified(&self) -> Mask {
-        self.operation.map_or(0, |operation| {
-            operation.waves[0].verified | operation.waves[1].verified
+        self.operation.map_or(EMPTY, |operation| {
+            operation.waves[CANARY_WAVE].verified | operation.waves[LAST_WAVE].verified
         })
     }
 
     /// Whether an install must wait, because no node that is present has proved the release.
     fn lacks_proof(&self, setup: &Setup) -> bool {
-        self.has_empty_wave(setup) && self.verified() & self.present() == 0
+        self.has_empty_wave(setup) && !overlaps(self.verified(), self.present())
     }
 
     /// Moves a node into the first wave if that has become empty.
@@ -463,18 +475,19 @@ impl Cluster {
             return;
         }
         if let Some(operation) = &mut self.operation
-            && operation.cursor == 0
+            && operation.cursor == CANARY_WAVE
         {
             let [first, last] = &mut operation.waves;
             first.open = lowest(last.open);
-            last.open &= !first.open;
+            last.open = without(last.open, first.open);
         }
     }
 
+    /// Ends the operation once its cursor is past the last wave; `None` if the command is rejected.
     fn finish(&mut self, setup: &Setup, id: u8) -> Option<()> {
         let kind = self.operation_at(id, WAVES)?.kind;
         if !setup.has_mutant(Mutant::SilentNodeUnnamed) {
-            self.missed_nodes = self.silent() & !self.verified();
+            self.missed_nodes = without(self.silent(), self.verified());
         }
         self.installed = kind == Kind::Install;
         self.operation = None;

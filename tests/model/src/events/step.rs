@@ -2,6 +2,10 @@
 //!
 //! The checker tries every listed event on a copy of the world, and discards the copy if the event
 //! turns out to be impossible. Each fault uses up one unit of the world's `budget`.
+//!
+//! An *entity* is a configuration of the plugin in Kong, and a *scan* is one pass of an agent over
+//! the entities. A *deposed* leader was replaced but still proposes commands. `world.history`
+//! collects violated invariants, and facts that the scenario's goals ask about.
 
 use std::sync::Arc;
 
@@ -11,7 +15,7 @@ use crate::cluster::{Kind, StepKind};
 use crate::command::Command;
 use crate::invariants::{self, Invariant};
 use crate::machine::{Activity, Kong, MAX_SPECS_IN_FLIGHT};
-use crate::mask::{bit, has, is_subset};
+use crate::mask::{EMPTY, has, insert, is_subset};
 use crate::plan::Inventory;
 use crate::setup::{Mutant, Setup};
 use crate::spec::Spec;
@@ -90,17 +94,7 @@ pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> 
                 inventory,
             }));
         }
-        Action::DeliverSpec { node, slot } => {
-            let machine = &mut world.machines[node];
-            let Some(spec) = machine.specs_in_flight[slot] else {
-                return false;
-            };
-            match agent::follow_spec(setup, machine, spec) {
-                SpecOutcome::Ignored => return false,
-                SpecOutcome::Followed => {}
-                SpecOutcome::Violates(invariant) => world.history.require(invariant, false),
-            }
-        }
+        Action::DeliverSpec { node, slot } => return deliver_spec(setup, world, node, slot),
         Action::Act(node) => return step_agent(setup, world, node),
         Action::Report(node) => {
             let machine = &mut world.machines[node];
@@ -136,6 +130,19 @@ fn delay(world: &mut World, command: Command) {
     world.delayed.push(command);
 }
 
+/// Hands the agent one of its specs in flight. Returns whether the agent followed it.
+fn deliver_spec(setup: &Setup, world: &mut World, node: usize, slot: usize) -> bool {
+    let machine = &mut world.machines[node];
+    let Some(spec) = machine.specs_in_flight[slot] else {
+        return false;
+    };
+    let outcome = agent::follow_spec(setup, machine, spec);
+    if let SpecOutcome::Violates(invariant) = outcome {
+        world.history.record_violation(invariant);
+    }
+    outcome != SpecOutcome::Ignored
+}
+
 /// Lets a scan make one request, and checks that it deletes only recorded entities (I9). Returns
 /// whether the request was possible.
 fn step_scan(setup: &Setup, world: &mut World, node: usize) -> bool {
@@ -147,7 +154,7 @@ fn step_scan(setup: &Setup, world: &mut World, node: usize) -> bool {
         .cluster
         .operations
         .iter()
-        .fold(0, |all, operation| all | operation.recorded);
+        .fold(EMPTY, |all, operation| all | operation.recorded);
     world
         .history
         .require(Invariant::I9, is_subset(deleted, recorded));
@@ -174,7 +181,7 @@ fn commit_stale(setup: &Setup, world: &mut World, command: &Command) -> bool {
 
 /// Lets an agent take one step, and checks it. Returns whether it had anything to do.
 fn step_agent(setup: &Setup, world: &mut World, node: usize) -> bool {
-    let in_use = has(world.cluster.admins, node) && world.entities != 0;
+    let in_use = has(world.cluster.admins, node) && world.entities != EMPTY;
     let was_proven = world.machines[node].disk.proven;
     let Some(effect) = agent::act(setup, &mut world.machines[node], in_use) else {
         return false;
@@ -188,7 +195,8 @@ fn step_agent(setup: &Setup, world: &mut World, node: usize) -> bool {
             Activity::Wrote(_) | Activity::RollbackWritten
         )
     {
-        // Without crashes nothing can happen between these two steps, so take both at once.
+        // Only a crash could separate writing kong.conf from preparing it. If no crash is left in
+        // the budget, take both steps at once, so that the checker has fewer states to explore.
         agent::act(setup, machine, in_use);
     }
     true
@@ -202,6 +210,7 @@ fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) ->
             let Some(listed) = kong.pending_reload.take() else {
                 return false;
             };
+            // The present workers become old ones. Only those that have the plugin matter.
             kong.old_workers |= kong.loaded;
             kong.loaded = listed;
         }
@@ -225,16 +234,9 @@ fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) ->
         Action::ExpireLease(node) => world.machines[node].lose_lease(),
         Action::Join(node) => {
             world.budget.joins -= 1;
-            let is_disabling = world
-                .cluster
-                .running_operation()
-                .is_some_and(|(_, operation)| {
-                    operation.kind == Kind::Remove
-                        && operation
-                            .current_step()
-                            .is_some_and(|s| s.kind == StepKind::Disable)
-                });
-            world.history.joined |= is_disabling;
+            if is_removal_disabling(world) {
+                world.history.joined_while_disabling = true;
+            }
             let boot = world.machines[node].boot;
             world.commit(setup, &Command::Register { node, boot });
         }
@@ -252,12 +254,23 @@ fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) ->
             world.budget.recreations -= 1;
             // The remaining budget differs each time, so it makes the id unique.
             let id = FIRST_NEW_ENTITY + usize::from(world.budget.recreations);
-            world.entities |= bit(id);
+            insert(&mut world.entities, id);
             if let Some((_, operation)) = world.cluster.running_operation() {
-                world.history.recreated |= invariants::has_detached_once(operation);
+                world.history.recreated_after_detach |= invariants::has_detached_once(operation);
             }
         }
         _ => return false,
     }
     true
+}
+
+/// Whether a removal is at a step in which nodes unload the plugin.
+fn is_removal_disabling(world: &World) -> bool {
+    let Some((_, operation)) = world.cluster.running_operation() else {
+        return false;
+    };
+    operation.kind == Kind::Remove
+        && operation
+            .current_step()
+            .is_some_and(|step| step.kind == StepKind::Disable)
 }

@@ -5,18 +5,22 @@
 //! - I3: kong.conf lists the plugin only if its files are there.
 //! - I6: at most one operation runs, and it has the lock.
 //! - I15: stale reports prove nothing.
+//!
+//! A check returns nothing: it records each violation in the world's [`History`]. An *entity* is a
+//! configuration of the plugin in Kong, and a removal has *detached* once it has deleted them all.
 
 use super::{History, Invariant, has_detached_once, latest_operation};
 use crate::agent::Effect;
 use crate::cluster::{Cluster, Kind, Operation, Phase};
 use crate::command::Command;
-use crate::mask::{has, nodes};
+use crate::mask::{EMPTY, has, nodes};
 use crate::plan::Inventory;
 use crate::setup::Setup;
 use crate::spec::node_spec;
 use crate::world::World;
 
-/// Checks a step of the agent of `node`. `was_proven` is what was verified before the step.
+/// Checks a step of the agent of `node`. `was_proven` says whether the agent had verified the
+/// plugin as loaded before the step.
 pub fn check_agent_step(
     setup: &Setup,
     world: &mut World,
@@ -26,11 +30,11 @@ pub fn check_agent_step(
 ) {
     let cluster = world.cluster.clone();
     if !has(cluster.staying(), node) {
-        // A leaving node deletes its own files, and will not need them again.
-        world.history.require(
-            Invariant::I1,
-            effect != Effect::Deleted || !world.machines[node].kong.needs_files(),
-        );
+        // A leaving node need not wait for the group. Only its own Kong must be done with the
+        // files.
+        if effect == Effect::Deleted && world.machines[node].kong.needs_files() {
+            world.history.record_violation(Invariant::I1);
+        }
         return;
     }
 
@@ -52,8 +56,8 @@ pub fn check_agent_step(
         }
         (Effect::Nothing, _) => {}
         // Without an operation, nothing may be removed.
-        (Effect::Unlisted { .. }, None) => history.require(Invariant::I2, false),
-        (Effect::Deleted, None) => history.require(Invariant::I1, false),
+        (Effect::Unlisted { .. }, None) => history.record_violation(Invariant::I2),
+        (Effect::Deleted, None) => history.record_violation(Invariant::I1),
     }
     world.history = history;
 }
@@ -72,10 +76,17 @@ fn may_unlist(
             Phase::RollingBack | Phase::Failed | Phase::Aborted
         );
     }
-    // A node that joined later begins at the operation's current step.
-    let admins = setup.admins & setup.members & cluster.staying();
-    let admin_accepts_entities = nodes(admins).any(|n| world.machines[n].kong.loaded);
-    has_detached_once(operation) && (has(setup.admins, node) || !admin_accepts_entities)
+
+    // In a removal, the entities go first, and then the nodes with an Admin API.
+    if !has_detached_once(operation) {
+        return false;
+    }
+    if has(setup.admins, node) {
+        return true;
+    }
+    // Any other node must wait for those, but not for one that joined during the removal.
+    let original_admins = setup.admins & setup.members & cluster.staying();
+    nodes(original_admins).all(|admin| !world.machines[admin].kong.loaded)
 }
 
 /// Whether the node may delete the plugin's files now.
@@ -110,12 +121,9 @@ pub fn check_verdicts(
 pub fn check_state(setup: &Setup, world: &mut World) {
     let cluster = world.cluster.clone();
     let mut history = world.history;
-    for machine in &world.machines {
-        history.require(
-            Invariant::I1,
-            machine.has_files || !machine.kong.needs_files(),
-        );
-        history.require(Invariant::I3, machine.has_files || !machine.kong.in_conf);
+    for machine in world.machines.iter().filter(|machine| !machine.has_files) {
+        history.require(Invariant::I1, !machine.kong.needs_files());
+        history.require(Invariant::I3, !machine.kong.in_conf);
     }
 
     let running_count = cluster
@@ -140,7 +148,7 @@ pub fn check_state(setup: &Setup, world: &mut World) {
         // Once files are being deleted, no entity may exist.
         history.require(
             Invariant::I2,
-            !operation.is_irreversible() || world.entities == 0,
+            !operation.is_irreversible() || world.entities == EMPTY,
         );
     }
     world.history = history;

@@ -3,12 +3,15 @@
 //! One node, the *applier*, scans for entities under a lease. The leader records the entities that
 //! it finds, and the applier then deletes them. An entity that appears later makes the removal
 //! detach again. After an abort, the applier re-creates the recorded entities.
+//!
+//! An *entity* is a configuration of the plugin in Kong. A *grant* identifies the applier's present
+//! task, and only a scan under that grant counts. A [`Mask`] is a bit set.
 
 use super::{Next, Round};
-use crate::cluster::{Operation, Phase, Step, StepKind};
+use crate::cluster::{NO_GRANT, Operation, Phase, Step, StepKind};
 use crate::command::Command;
 use crate::machine::TaskReport;
-use crate::mask::{Mask, bit, is_subset, nodes};
+use crate::mask::{EMPTY, Mask, bit, is_subset, nodes, without};
 use crate::runbook;
 use crate::setup::Mutant;
 
@@ -18,7 +21,7 @@ pub const REQUIRED_CLEAN_SCANS: u8 = 2;
 impl Round<'_> {
     /// Makes sure that there is an applier, and returns to detaching if an entity appears after
     /// that barrier.
-    pub(super) fn watch_entities(&self, id: usize, operation: &Operation, step: &Step) -> Next {
+    pub(super) fn plan_entity_work(&self, id: usize, operation: &Operation, step: &Step) -> Next {
         let needs_scans = match step.kind {
             StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_irreversible(),
             StepKind::Reattach => true,
@@ -27,14 +30,14 @@ impl Round<'_> {
         if !needs_scans {
             return Next::Continue;
         }
-        match self.ensure_applier(id, operation, step) {
+        match self.plan_applier(id, operation, step) {
             Next::Continue => {}
             other => return other,
         }
 
-        let found = self.latest_scan(operation).map_or(0, |task| task.found);
+        let found = self.latest_scan(operation).map_or(EMPTY, |task| task.found);
         let is_after_detach = matches!(step.kind, StepKind::Disable | StepKind::Purge);
-        if !is_after_detach || found == 0 || operation.phase != Phase::Progressing {
+        if !is_after_detach || found == EMPTY || operation.phase != Phase::Progressing {
             return Next::Continue;
         }
         let steps = runbook::detach_again(self.setup, self.cluster, operation);
@@ -47,8 +50,8 @@ impl Round<'_> {
     }
 
     /// Assigns an applier if there is none, or if the current one is unreachable.
-    fn ensure_applier(&self, id: usize, operation: &Operation, step: &Step) -> Next {
-        let former = operation.applier.map_or(0, |applier| applier.grant);
+    fn plan_applier(&self, id: usize, operation: &Operation, step: &Step) -> Next {
+        let former = operation.applier.map_or(NO_GRANT, |applier| applier.grant);
         let assign = |node| {
             Next::Propose(Command::Assign {
                 operation: id,
@@ -63,7 +66,8 @@ impl Round<'_> {
                     return Next::Continue;
                 }
                 // A former applier with a lease would delete the entities that are restored.
-                if self.may_hold_lease(operation.appliers & !bit(applier.node)) {
+                let former_appliers = without(operation.appliers, bit(applier.node));
+                if self.may_hold_lease(former_appliers) {
                     return Next::Wait;
                 }
                 // Assigning the same node again starts the step.
@@ -91,14 +95,14 @@ impl Round<'_> {
         let applier = operation.applier?;
         self.current_report(applier.node)?
             .task
-            .filter(|t| t.grant == applier.grant)
+            .filter(|scan| scan.grant == applier.grant)
     }
 
     /// Records new entities. Passes the detach barrier after two scans that found none.
     pub(super) fn plan_detach(&self, id: usize, operation: &Operation) -> Option<Command> {
         let task = self.latest_scan(operation)?;
-        let entities = task.found & !operation.recorded;
-        if entities != 0 {
+        let entities = without(task.found, operation.recorded);
+        if entities != EMPTY {
             return Some(Command::Record {
                 operation: id,
                 step: operation.cursor,
@@ -127,6 +131,6 @@ impl Round<'_> {
         }
         // The last verdict renewed the applier's grant, so any scan under that grant is fresh.
         self.latest_scan(operation)
-            .is_some_and(|task| task.found == 0)
+            .is_some_and(|task| task.found == EMPTY)
     }
 }

@@ -5,6 +5,10 @@
 //!
 //! In one step, the agent either continues a change of Kong (write kong.conf, prepare, reload,
 //! verify), or takes new specs, observes its node, updates its status and executes one action.
+//!
+//! A *spec* is the state that the leader wants on the node. The *ledger* is the agent's state file.
+//! An *entity* is a plugin configuration in Kong, and a *link directory* links the releases that
+//! one configuration of Kong loads.
 
 mod change;
 
@@ -121,9 +125,9 @@ pub struct Process {
     pub status: Option<NodeStatus>,
     /// The status that was sent last.
     pub sent_status: Option<NodeStatus>,
-    /// What was observed for the last status, and whether anything else in the status has changed
-    /// since.
+    /// The observation from which the last status was composed.
     last_observation: Option<NodeObservation>,
+    /// Whether anything else that the status shows may have changed since then.
     is_status_stale: bool,
 }
 
@@ -165,17 +169,22 @@ impl Agent {
     /// Performs one small step. Returns whether there was anything to do.
     pub fn step(&mut self, machine: &mut Machine, env: &mut Environment<'_>) -> bool {
         let Self {
-            ledger,
+            ledger: ledger_on_disk,
             process: Some(process),
         } = self
         else {
             return false;
         };
-        // `|` does not short-circuit, so both kinds of work get their step.
-        let did_entity_work = process.entity_step(machine, env) | process.config_step(machine, env);
+
+        // Work on Kong's entities runs beside everything else.
+        let did_scan = process.entity_step(machine, env);
+        let did_configure = process.config_step(machine, env);
+        let did_entity_work = did_scan || did_configure;
+
+        // A change of Kong that has begun must end before the agent looks at its spec again.
         if let Some(change) = process.change.take() {
             process.change = process.continue_change(change, machine, env);
-            *ledger = process.ledger.clone();
+            *ledger_on_disk = process.ledger.clone();
             process.is_status_stale = true;
             return true;
         }
@@ -193,7 +202,7 @@ impl Agent {
             process.is_status_stale = true;
         }
         if has_acted || has_new_specs {
-            *ledger = process.ledger.clone();
+            *ledger_on_disk = process.ledger.clone();
         }
         has_acted || did_entity_work
     }
@@ -237,6 +246,7 @@ impl Process {
         while let Some(spec) = self.inbox.pop_front() {
             match self.ledger.admits(&spec) {
                 Ok(true) => self.ledger.follow(spec),
+                // The agent follows this spec already.
                 Ok(false) => {}
                 Err(fault) if fault.code == Code::SPEC_CONFLICT => {
                     env.events.push(AgentEvent::SpecConflict(fault.message))

@@ -1,8 +1,9 @@
-//! A simulated agent's work as the applier: it deletes entities for a removal, and re-creates them
-//! after an abort.
+//! A simulated agent's work as the *applier*, the one node that may change a plugin's
+//! configurations in Kong (*entities*). It deletes them for a removal, and re-creates (*attaches*)
+//! them after an abort.
 //!
-//! A scan lists the plugin's entities, changes them, and then reports. Each request to Kong is a
-//! step of its own, so that the lease can end between any two.
+//! A *scan* lists the plugin's entities, changes them, and then reports. Each request to Kong is a
+//! step of its own, so that the applier's lease can end between any two.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +85,8 @@ impl Scan {
         false
     }
 
-    /// Adds the result to the report. A removal also saves the entities that it did not know.
+    /// Adds the result to the report. A removal also saves a copy of the entities that the leader
+    /// has not recorded yet; a digest of their ids stands for that copy.
     fn finish(self, task: &EntityTask, report: &mut EntityReport, env: &mut Environment<'_>) {
         report.waiting = None;
         if self.found.is_empty() {
@@ -92,7 +94,7 @@ impl Scan {
         }
         if task.attach.is_empty() {
             let ids: Vec<_> = unrecorded_entities(task, &self.found)
-                .map(|e| e.id.clone())
+                .map(|entity| entity.id.clone())
                 .collect();
             let saved = (!ids.is_empty()).then(|| Digest::of(ids.join(" ").as_bytes()));
             env.events.push(AgentEvent::EntitiesSaved { ids });
@@ -106,8 +108,9 @@ impl Scan {
 impl Process {
     /// Makes one request for entities, under the lease. Returns whether it did anything.
     pub fn entity_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
-        let Some(task) = self.ledger.spec.as_ref().and_then(|s| s.task.clone()) else {
+        let Some(task) = self.ledger.spec.as_ref().and_then(|spec| spec.task.clone()) else {
             self.scan = None;
+            // Without a task, the only work is to withdraw the report on the former one.
             return self.report.take().is_some();
         };
         let empty_report = EntityReport::for_task(&task);
@@ -129,6 +132,8 @@ impl Process {
         now.plus_ms(LEASE_MARGIN_MS) < self.lease_until
     }
 
+    /// Does the first thing that is due: begin a scan, re-create an entity, delete one, or finish
+    /// the scan. Returns whether it did anything.
     fn continue_scan(
         &mut self,
         task: &EntityTask,

@@ -1,4 +1,8 @@
-//! The first phase of a schedule: random events, some of them faults.
+//! The first phase of a *schedule*, the simulated run of one seed: random events, some of them
+//! faults.
+//!
+//! A *member* is a replica of the control plane, and a *deposed* leader is one that was replaced
+//! but has not noticed. An *entity* is a plugin configuration in Kong.
 //!
 //! [`World::random_event`] draws one event. The width of its range in the `match` is its weight.
 //! Adding or reordering a random draw changes every schedule, including those of the recorded
@@ -120,11 +124,14 @@ impl World {
         };
         self.now = self.now.plus_ms(ms);
 
-        if self.pods.are_enabled() && self.churn_pods()? {
-            return Ok(());
+        if self.pods.are_enabled() {
+            let was_pod_event = self.churn_pods()?;
+            if was_pod_event {
+                return Ok(());
+            }
         }
         if self.nodes.is_empty() {
-            // The last nodes left because of a decision that was made when there were more.
+            // A delayed decommission can take away the last node, but most events below need one.
             self.join();
         }
         if self.configures && self.config_rng.random_bool(CONFIG_CHANGE_CHANCE) {
@@ -291,11 +298,7 @@ impl World {
         let id = self.random_node();
         match self.rng.random_range(0..17) {
             0 => self.cut_stream(&id),
-            1 => {
-                let member = self.random_member();
-                self.count("partition");
-                self.partitions.insert((id, member));
-            }
+            1 => self.partition_from_random_member(id),
             2 | 3 => self.partitions.clear(),
             4 => self.elect(LeaderLoss::Crashed)?,
             5 => self.elect(LeaderLoss::Deposed)?,
@@ -305,23 +308,13 @@ impl World {
                 let index = self.rng.random_range(0..self.proposals.len());
                 self.lose_proposal(index);
             }
-            8 | 9 => {
-                self.count("agent killed");
-                let node = self.node_mut(&id);
-                node.agent.start();
-                node.session = None;
-            }
+            8 | 9 => self.kill_and_restart_agent(&id),
             10 if self.nodes.len() < MAX_NODES => {
                 self.count("node joined");
                 self.join();
             }
             11 | 12 => self.create_entity(),
-            13 => {
-                let member = self.random_member();
-                self.count("clock jumped");
-                self.checker.churn.suspend_lease_check(self.now);
-                self.members[member].ahead_ms = self.rng.random_range(0..MAX_CLOCK_JUMP_MS);
-            }
+            13 => self.shift_random_clock(),
             14 => self.stop_or_start_kong(&id),
             15 => {
                 self.start_stopped_kongs();
@@ -329,23 +322,47 @@ impl World {
                     self.break_release(&id);
                 }
             }
-            16 if self.rng.random_bool(KEEP_ROUTE_CHANCE) => {
-                if let Some(first) = self.entities.keys().next().cloned() {
-                    self.remove_by_hand(|id, _| *id == first);
-                    self.count("removed by hand");
-                }
-            }
-            16 => {
-                // With a route Kong also deletes the route's plugin entities.
-                if let Some(first) = self.entities.keys().next().cloned() {
-                    self.remove_by_hand(|id, _| *id == first);
-                    self.orphans.insert(first);
-                    self.count("route deleted");
-                }
-            }
+            16 => self.delete_entity_or_its_route(),
             _ => {}
         }
         Ok(())
+    }
+
+    fn partition_from_random_member(&mut self, id: NodeId) {
+        let member = self.random_member();
+        self.count("partition");
+        self.partitions.insert((id, member));
+    }
+
+    fn kill_and_restart_agent(&mut self, id: &NodeId) {
+        self.count("agent killed");
+        let node = self.node_mut(id);
+        node.agent.start();
+        node.session = None;
+    }
+
+    /// Makes the clock of a member jump. Leases rely on steady clocks, so their check is suspended.
+    fn shift_random_clock(&mut self) {
+        let member = self.random_member();
+        self.count("clock jumped");
+        self.checker.churn.suspend_lease_check(self.now);
+        self.members[member].ahead_ms = self.rng.random_range(0..MAX_CLOCK_JUMP_MS);
+    }
+
+    /// A person deletes an entity in Kong, or its route. Kong then deletes the entity with the
+    /// route, and refuses to re-create it.
+    fn delete_entity_or_its_route(&mut self) {
+        let keeps_route = self.rng.random_bool(KEEP_ROUTE_CHANCE);
+        let Some(entity) = self.entities.keys().next().cloned() else {
+            return;
+        };
+        self.remove_by_hand(|id, _| *id == entity);
+        if keeps_route {
+            self.count("removed by hand");
+        } else {
+            self.orphans.insert(entity);
+            self.count("route deleted");
+        }
     }
 
     fn cut_stream(&mut self, id: &NodeId) {

@@ -7,9 +7,9 @@
 //! - **Proof** No wave of an install passes unless a node that is still there has proved the
 //!   release. While nodes wait in later waves, that node belongs to the wave itself.
 //! - **Named** An operation that succeeds names every silent node that it has not reached.
-//! - **Goodbye** A goodbye, or a decision about silence, removes no later start and no other
-//!   installation.
-//! - **Task** An agent that takes over a name gets no task while the former agent may work on one.
+//! - **Goodbye** A goodbye, or the leader's decision that a node is silent, never removes an agent
+//!   that has restarted or taken over the name since.
+//! - **Task** Two agents never write to Kong under the same node name at the same time.
 //!
 //! `recovery.rs` checks that operations end without a person who attests or approves, and that a
 //! node which returns has exactly the group's plugins.
@@ -38,14 +38,15 @@ pub struct ChurnChecker {
     arrivals: BTreeMap<(String, u64), u32>,
     /// The steps in which each node enabled or purged a plugin since it arrived.
     proofs: BTreeMap<NodeId, BTreeSet<(OperationId, usize)>>,
-    /// Until when a former agent of each name works on a task.
-    displaced: BTreeMap<NodeId, Timestamp>,
-    /// Until when leases prove nothing.
-    unsure_until: Timestamp,
+    /// For each name that another pod has taken over: when the lease of the former agent ends.
+    former_lease_ends: BTreeMap<NodeId, Timestamp>,
+    /// See [`Self::suspend_lease_check`].
+    lease_check_suspended_until: Timestamp,
 }
 
 impl ChurnChecker {
-    /// Checks a command that was accepted.
+    /// Adds an accepted command to the checker's record, and checks the invariants that it
+    /// concerns.
     pub fn check_command(&mut self, command: &Command, snapshot: &Snapshot<'_>) -> CheckResult {
         let operations = &snapshot.cluster.operations;
         match command {
@@ -156,7 +157,7 @@ impl ChurnChecker {
             return Ok(());
         }
 
-        let others_wait = operation.steps[from + 1..]
+        let has_waiting_nodes = operation.steps[from + 1..]
             .iter()
             .any(|step| step.open_nodes().next().is_some());
         let present_nodes = snapshot
@@ -165,7 +166,12 @@ impl ChurnChecker {
             .iter()
             .filter(|(_, record)| record.silent_since().is_none());
         let mut proofs = present_nodes.flat_map(|(node, _)| self.proven_steps(node, operation));
-        let is_proven = proofs.any(|step| step == from || !others_wait);
+        let is_proven = if has_waiting_nodes {
+            // The wave clears the way for more nodes, so it needs a proof of its own.
+            proofs.any(|step| step == from)
+        } else {
+            proofs.next().is_some()
+        };
         require("Proof", is_proven, || {
             format!(
                 "wave {} of {} passed, but no node that proved the release is left",
@@ -176,23 +182,21 @@ impl ChurnChecker {
 
     /// Checks the invariant "Named" for an operation that has succeeded.
     fn check_success(&self, operation: &Operation, snapshot: &Snapshot<'_>) -> CheckResult {
-        let mut named = operation.missed_nodes();
-        named.extend(
-            operation
-                .churn
-                .iter()
-                .flat_map(|churn| churn.absent.clone()),
-        );
+        // The result names a node as failed, excused or absent.
+        let mut named_nodes = operation.missed_nodes();
+        if let Some(churn) = &operation.churn {
+            named_nodes.extend(churn.absent.iter().cloned());
+        }
 
-        let silent = snapshot
-            .cluster
-            .nodes
-            .iter()
-            .filter(|(_, record)| record.silent_since().is_some());
-        let mut missed = silent
-            .map(|(node, _)| node)
-            .filter(|node| self.proven_steps(node, operation).next().is_none());
-        let unnamed = missed.find(|node| !named.contains(*node));
+        let mut unnamed = None;
+        for (node, record) in &snapshot.cluster.nodes {
+            let is_silent = record.silent_since().is_some();
+            let was_reached = self.proven_steps(node, operation).next().is_some();
+            if is_silent && !was_reached && !named_nodes.contains(node) {
+                unnamed = Some(node);
+                break;
+            }
+        }
         require("Named", unnamed.is_none(), || {
             format!("{} succeeded and does not name {unnamed:?}", operation.id)
         })
@@ -201,28 +205,30 @@ impl ChurnChecker {
     /// Notes that another agent takes the name of `former`, which is still running.
     pub fn note_replacement(&mut self, id: &NodeId, former: &Node) {
         if let Some(until) = leased_until(former) {
-            self.displaced.insert(id.clone(), until);
+            self.former_lease_ends.insert(id.clone(), until);
         }
     }
 
     /// Suspends the invariant "Task" for the length of a lease. Leases assume that no clock jumps,
     /// and that Raft commits nothing of a deposed leader.
     pub fn suspend_lease_check(&mut self, now: Timestamp) {
-        self.unsure_until = now.plus_ms(LEASE_MS);
+        self.lease_check_suspended_until = now.plus_ms(LEASE_MS);
     }
 
     /// Checks the invariant "Task" after a step of an agent.
     pub fn check_single_writer(&self, id: &NodeId, node: &Node, now: Timestamp) -> CheckResult {
+        if now < self.lease_check_suspended_until {
+            return Ok(());
+        }
+        // An agent begins a write only if its lease outlasts the request.
         let request_end = now.plus_ms(LEASE_MARGIN_MS);
         let former_writes = self
-            .displaced
+            .former_lease_ends
             .get(id)
             .is_some_and(|until| request_end < *until);
         let both_write =
             former_writes && leased_until(node).is_some_and(|until| request_end < until);
-        require("Task", !both_write || now < self.unsure_until, || {
-            format!("two agents work as {id}")
-        })
+        require("Task", !both_write, || format!("two agents work as {id}"))
     }
 }
 

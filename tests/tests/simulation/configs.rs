@@ -21,7 +21,7 @@ use kctl_control_plane::state::{ClusterState, Command};
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::Grant;
+use kctl_shared::spec::{Failure, Grant};
 
 use super::control::group;
 use super::invariants::{CheckResult, require};
@@ -106,7 +106,8 @@ impl ConfigStore {
         differences
     }
 
-    /// Checks a write of an agent: its grant is not outdated (C1), and it keeps drift (C2).
+    /// Records a write of an agent, after checking that its grant is not outdated (C1), and that it
+    /// overwrites no change of others that should stay (C2).
     pub fn check_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
         let Write {
             id,
@@ -156,44 +157,56 @@ impl ConfigStore {
         match command {
             Command::SetConfigs { .. } => self.drift_since_set.clear(),
             Command::ConcludeConfigs { refused, .. } => {
-                let record = &cluster.groups[&group()];
-                let Some(newest) = record.configs.newest() else {
-                    return Ok(());
-                };
-                let set = &self.sets[&newest.set];
-                let except = suspended_plugins(cluster, record);
-                // Kong may lack a configuration that it refused, that others changed since, or
-                // whose plugin is being installed or removed.
-                let is_excused = |id: &String, plugin: &PluginName| {
-                    refused.contains_key(id)
-                        || self.drift_since_set.contains(id)
-                        || except.contains(plugin.as_str())
-                };
-                let mut changed_entries = set
-                    .entries
-                    .iter()
-                    .filter(|(id, _)| set.changed.contains(*id));
-                let lost = changed_entries.find(|(id, config)| {
-                    !is_excused(id, &config.plugin) && !self.is_in_kong(entities, id, config)
-                });
-                require("C3", lost.is_none(), || {
-                    format!(
-                        "revision {} counts as applied, but Kong lacks {lost:?}",
-                        newest.number
-                    )
-                })?;
+                self.check_revision_is_in_kong(cluster, entities, refused)?
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Notes that the entity was changed or deleted, but not for a revision.
+    /// Checks that Kong has each configuration that the newest revision changes (C3).
+    fn check_revision_is_in_kong(
+        &self,
+        cluster: &ClusterState,
+        entities: &BTreeMap<String, PluginName>,
+        refused: &BTreeMap<String, Failure>,
+    ) -> CheckResult {
+        let record = &cluster.groups[&group()];
+        let Some(newest) = record.configs.newest() else {
+            return Ok(());
+        };
+        let set = &self.sets[&newest.set];
+        let suspended = suspended_plugins(cluster, record);
+
+        let mut lost = None;
+        for (id, config) in &set.entries {
+            // Kong may lack a configuration that it refused, that others changed since, or whose
+            // plugin is being installed or removed.
+            let may_be_missing = refused.contains_key(id)
+                || self.drift_since_set.contains(id)
+                || suspended.contains(config.plugin.as_str());
+            if set.changed.contains(id) && !may_be_missing && !self.is_in_kong(entities, id, config)
+            {
+                lost = Some((id, config));
+                break;
+            }
+        }
+        require("C3", lost.is_none(), || {
+            format!(
+                "revision {} counts as applied, but Kong lacks {lost:?}",
+                newest.number
+            )
+        })
+    }
+
+    /// Notes that something other than a revision has changed or deleted the entity. Without the
+    /// group's `configs`, the change only excuses a missing entity (C3), and agents may overwrite
+    /// it.
     pub fn note_drift(&mut self, id: &str, configs: Option<&Configs>) {
         self.drift_since_set.insert(id.to_owned());
         if let Some(newest) = configs
             .and_then(Configs::newest)
-            .filter(|r| r.applied.is_some())
+            .filter(|revision| revision.applied.is_some())
         {
             self.drift_since_applied
                 .insert(id.to_owned(), newest.number);

@@ -175,25 +175,32 @@ impl Member {
             .report
             .values()
             .flatten()
-            .map(|w| w.reason.to_string())
+            .map(|wait| wait.reason.to_string())
             .collect();
 
         for command in &plan.commands {
-            let Command::Settle { verdicts, .. } = command else {
-                continue;
-            };
-            let stale_verdict = verdicts.iter().find(|(node, verdict)| {
-                let registered_boot = self.state.nodes.get(*node).map(|record| &record.boot);
-                **verdict == Verdict::Verified && self.reported_boots.get(*node) != registered_boot
-            });
-            if let Some((node, _)) = stale_verdict {
+            if let Command::Settle { verdicts, .. } = command {
+                self.check_verdicts_are_current(verdicts)?;
+            }
+        }
+        Ok(plan.commands)
+    }
+
+    /// Checks that each node is verified by a report from the registered start of its agent (I15).
+    fn check_verdicts_are_current(
+        &self,
+        verdicts: &BTreeMap<NodeId, Verdict>,
+    ) -> Result<(), Violation> {
+        for (node, verdict) in verdicts {
+            let registered_boot = self.state.nodes.get(node).map(|record| &record.boot);
+            if *verdict == Verdict::Verified && self.reported_boots.get(node) != registered_boot {
                 return Err(Violation::new(
                     "I15",
                     format!("the verdict on {node} is based on a former start of its agent"),
                 ));
             }
         }
-        Ok(plan.commands)
+        Ok(())
     }
 
     fn rejection_reason(&self, sender: &AgentIdentity, generation: u64) -> Option<RejectReason> {
@@ -210,7 +217,8 @@ impl Member {
         )
     }
 
-    /// What to do with the agent if it is that of an ephemeral node.
+    /// The leader's decision on the connecting agent of an ephemeral node, or `None` for a
+    /// permanent node. `generation` is that of the spec which the agent follows.
     pub fn arrival(
         &self,
         sender: &AgentIdentity,

@@ -1,5 +1,8 @@
 //! Checks the invariants of ARCHITECTURE.md after every event of the simulation.
 //!
+//! An *entity* is a plugin configuration in Kong, and a *barrier* is the check that ends a step of
+//! an operation. A *nonce* identifies one installation of an agent.
+//!
 //! This file checks each command that the log accepts:
 //!
 //! - I6: the replicated state is consistent (`state::invariants`).
@@ -79,7 +82,7 @@ pub struct Checker {
     boots: BTreeMap<String, u64>,
     node_lifecycle: LifecycleChecker,
     pub churn: ChurnChecker,
-    /// Counts the events on nodes. The next two maps hold its values.
+    /// A logical clock that ticks with each event on a node. The next two fields use it.
     event_clock: u64,
     /// When a node with an Admin API last dropped each plugin.
     last_admin_drop: BTreeMap<PluginName, u64>,
@@ -114,6 +117,7 @@ impl Snapshot<'_> {
             .find(|operation| &operation.plugin == plugin)
     }
 
+    /// The machines that the cluster has accepted, and that are neither leaving nor silent.
     fn known_machines(&self) -> impl Iterator<Item = (&NodeId, &Machine)> {
         self.machines
             .iter()
@@ -140,7 +144,8 @@ impl Snapshot<'_> {
 }
 
 impl Checker {
-    /// Checks the spec that an agent follows now.
+    /// Records the epoch and generation (`fence`) of the spec that an agent follows now, and checks
+    /// that they have not gone back (I8).
     pub fn check_fence(&mut self, node: &NodeId, nonce: &str, fence: Fence) -> CheckResult {
         let former = self
             .fences
@@ -168,16 +173,21 @@ impl Checker {
             ));
         }
         if let Some(newcomer) = self.node_lifecycle.newcomer(command) {
-            // The node joins at the current steps, whatever was known of a former node with its
-            // name.
+            // Running operations did not plan their order with this node, even if they did with a
+            // former node of the same name.
             for nodes in self.admin_nodes.values_mut() {
                 nodes.remove(newcomer);
             }
         }
         self.node_lifecycle.check_command(command, snapshot)?;
         self.churn.check_command(command, snapshot)?;
+        self.track_agent_starts(command)?;
+        self.track_operations(command, snapshot)
+    }
 
-        let operations = &snapshot.cluster.operations;
+    /// Records the registered start of each installation, and checks that an ordinary registration
+    /// never goes back to an earlier one (I15).
+    fn track_agent_starts(&mut self, command: &Command) -> CheckResult {
         match command {
             Command::ChangeEphemeral {
                 change: EphemeralChange::Arrive { agent, .. },
@@ -200,6 +210,15 @@ impl Checker {
                     format!("{node}: start {boot} of its agent came after {former}")
                 })?;
             }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Records the entities that a removal may delete, and checks each move of an operation.
+    fn track_operations(&mut self, command: &Command, snapshot: &Snapshot<'_>) -> CheckResult {
+        let operations = &snapshot.cluster.operations;
+        match command {
             Command::RecordEntities { entities, .. } => {
                 self.recorded_entities.extend(entities.keys().cloned())
             }
@@ -266,7 +285,8 @@ impl Checker {
         }
     }
 
-    /// Checks that the plugin has no entity, and that a scan has shown this late enough.
+    /// Checks that the plugin has no entity, and that a scan has found none since the last node
+    /// with an Admin API dropped the plugin.
     fn check_no_entities(
         &self,
         barrier: &'static str,

@@ -3,6 +3,10 @@
 //!
 //! Kong loads a plugin if the configuration lists it and its link directory leads to stored files.
 //! Like a real Kong, it rejects a configuration without a plugin that still has entities.
+//!
+//! A *placement* identifies the files of one release on the node, and a *link directory* maps each
+//! plugin to a placement. An *entity* is a plugin configuration in Kong; an argument `in_use` lists
+//! the plugins that have any.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -102,7 +106,7 @@ impl Machine {
     pub fn has_files(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
         self.stored
             .get(plugin)
-            .is_some_and(|s| s.contains(&release.placement()))
+            .is_some_and(|placements| placements.contains(&release.placement()))
     }
 
     /// The plugins that workers would load with this configuration; `None` if Kong rejects it.
@@ -133,10 +137,9 @@ impl Machine {
 
     /// Whether a scratch Kong loads `wanted`.
     pub fn passes_preflight(&self, wanted: &WantedPlugins) -> bool {
-        wanted
-            .listed
-            .iter()
-            .all(|(name, r)| self.has_files(name, r) && !self.broken.contains(&r.digest))
+        wanted.listed.iter().all(|(name, release)| {
+            self.has_files(name, release) && !self.broken.contains(&release.digest)
+        })
     }
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration.
@@ -183,7 +186,7 @@ impl Machine {
             && !wanted
                 .unlisted
                 .iter()
-                .any(|n| self.loaded.contains_key(n) || self.conf.listed.contains(n))
+                .any(|name| self.loaded.contains_key(name) || self.conf.listed.contains(name))
     }
 
     /// Whether the verified releases are still loaded.
@@ -200,7 +203,11 @@ impl Machine {
 
     /// Whether workers of any age run the plugin.
     pub fn runs(&self, plugin: &PluginName) -> bool {
-        self.loaded.contains_key(plugin) || self.old_workers.iter().any(|w| w.contains_key(plugin))
+        self.loaded.contains_key(plugin)
+            || self
+                .old_workers
+                .iter()
+                .any(|workers| workers.contains_key(plugin))
     }
 
     /// Whether workers of any age run the plugin from these files.
@@ -291,9 +298,12 @@ impl Machine {
             conf_link_dir: self.conf.link_dir.clone(),
             prepared_link_dir: self.prepared.link_dir.clone(),
             conf_nginx: Some(BTreeSet::new()),
-            loaded: self
-                .is_up
-                .then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
+            loaded: self.is_up.then(|| {
+                self.loaded
+                    .keys()
+                    .map(|name| (name.to_string(), None))
+                    .collect()
+            }),
             enabled_in_cluster: (self.has_admin_api && self.is_up).then(|| names(in_use)),
             ..KongObservation::default()
         }

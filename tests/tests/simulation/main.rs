@@ -167,7 +167,7 @@ fn batch_label(operation: &Operation) -> Option<&'static str> {
     let went_back_with_batch = operation
         .error
         .as_ref()
-        .is_some_and(|e| e.code == Code::BATCH_WENT_BACK);
+        .is_some_and(|error| error.code == Code::BATCH_WENT_BACK);
     match (operation.phase, operation.kind) {
         _ if operation.batch.is_none() => None,
         (Phase::Succeeded, OperationKind::Remove) => Some("removed together"),
@@ -299,7 +299,9 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
             .iter()
             .chain(&pods::REQUIRED_FAULTS)
             .chain(&["changes under traffic"]);
-        let missing: Vec<_> = required.filter(|w| !counts.contains_key(*w)).collect();
+        let missing: Vec<_> = required
+            .filter(|label| !counts.contains_key(*label))
+            .collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }

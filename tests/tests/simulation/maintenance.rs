@@ -3,6 +3,9 @@
 //!
 //! To *attest* is to decommission a node by declaring that it is gone, without waiting for its
 //! agent.
+//!
+//! A *pod* is an ephemeral node, and `member` is the index of the control plane member that gets a
+//! request. Labels such as "node held" name an event in the statistics of a run.
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::Command;
@@ -28,14 +31,19 @@ const MISTAKEN_ATTESTATION_CHANCE: f64 = 0.3;
 /// The chance that a decommissioned machine is off when the cluster forgets it.
 const SWITCHED_OFF_CHANCE: f64 = 0.6;
 
+// The numbers of two events in `random_maintenance`.
+const TAKE_IMAGE: i32 = 11;
+const RESTORE_IMAGE: i32 = 12;
+
 impl World {
     /// Gives a random command for a node or the group, or changes a machine.
     pub fn random_maintenance(&mut self, member: usize) -> Result<(), Violation> {
         let id = self.random_node();
-        // Each number stands for an arm below. Only few restored machines reveal the planted bug
-        // `OldStateAccepted`, so the search for it only takes (11) and restores (12) images.
+        // The drawn number selects an arm below; an arm with more numbers is more likely. Few
+        // restored machines reveal the planted bug `OldStateAccepted`, so its test draws only the
+        // two events that lead to one.
         let choices = if Mutant::OldStateAccepted.is_planted() {
-            11..13
+            TAKE_IMAGE..RESTORE_IMAGE + 1
         } else {
             0..16
         };
@@ -45,15 +53,7 @@ impl World {
                 self.change_node(member, &id, "node held", NodeChange::Hold { drain });
             }
             1..4 => self.release_holds(member),
-            4 => {
-                if self.rng.random_bool(GROUP_HOLD_CHANCE) {
-                    self.change_group(member, "group held", GroupChange::Hold);
-                } else {
-                    // A window of one minute a week is practically always closed.
-                    let window = "Mon 00:00-00:01".parse().unwrap();
-                    self.change_group(member, "window closed", GroupChange::Windows(vec![window]));
-                }
-            }
+            4 => self.block_changes_in_group(member),
             5..8 if self.is_leaving(&id) => {
                 self.change_node(member, &id, "asked to stay", NodeChange::Stay);
             }
@@ -74,12 +74,23 @@ impl World {
                 }
             }
             10 if !is_pod(&id) => self.reinstall(&id),
-            11 => self.take_image(&id),
-            12 => self.restore_image(&id),
+            TAKE_IMAGE => self.take_image(&id),
+            RESTORE_IMAGE => self.restore_image(&id),
             13.. => self.approve(member),
             _ => {}
         }
         Ok(())
+    }
+
+    /// Holds the group, or gives it a maintenance window that is closed.
+    fn block_changes_in_group(&mut self, member: usize) {
+        if self.rng.random_bool(GROUP_HOLD_CHANCE) {
+            self.change_group(member, "group held", GroupChange::Hold);
+        } else {
+            // A window of one minute a week is practically always closed.
+            let window = "Mon 00:00-00:01".parse().unwrap();
+            self.change_group(member, "window closed", GroupChange::Windows(vec![window]));
+        }
     }
 
     fn is_leaving(&self, id: &NodeId) -> bool {
@@ -126,7 +137,7 @@ impl World {
         let held: Vec<_> = state
             .nodes
             .iter()
-            .filter(|(_, n)| n.hold.is_some())
+            .filter(|(_, node)| node.hold.is_some())
             .map(|(id, _)| id.clone())
             .collect();
         let record = state.groups.get(&group());
@@ -155,7 +166,10 @@ impl World {
                 record.is_some_and(|record| record.leaving.is_none() && record.hold.is_none())
             })
             .collect();
-        others.len() >= MIN_NODES && others.iter().any(|n| self.nodes[*n].machine.has_admin_api)
+        others.len() >= MIN_NODES
+            && others
+                .iter()
+                .any(|node| self.nodes[*node].machine.has_admin_api)
     }
 
     /// Loses a machine, and all messages from and to it.
@@ -218,13 +232,13 @@ impl World {
                 .refused
                 .iter()
                 .next()
-                .map(|(id, r)| (id.clone(), r.clone()))
+                .map(|(id, rejection)| (id.clone(), rejection.clone()))
         });
         let Some((id, rejection)) = rejection else {
             return;
         };
         let connected = inventory.is_connected(&id);
-        // An agent that no longer exists does not wait for approval.
+        // Clear the rejection even if no approval follows, because its agent may no longer exist.
         inventory.clear_rejection(&id);
 
         // A pod needs no approval, unless a person decommissioned it.
@@ -233,7 +247,7 @@ impl World {
             && self
                 .nodes
                 .get(&id)
-                .is_some_and(|n| n.agent.ledger.nonce == rejection.nonce);
+                .is_some_and(|node| node.agent.ledger.nonce == rejection.nonce);
         if let Ok(command) =
             rejection.into_approval(&self.members[member].state, id, connected, String::new())
             && is_waiting
@@ -278,8 +292,8 @@ impl World {
 
     /// Restores the machine from its image.
     fn restore_image(&mut self, id: &NodeId) {
-        // A leaving node without plugins may already have reported that. Then it is forgotten for a
-        // good reason, whatever happens to its disk.
+        // A leaving node without plugins may already have reported that. The leader would then be
+        // right to forget it, although the image has brought plugins back.
         if self.is_leaving(id) && self.nodes[id].machine.is_empty() {
             return;
         }
@@ -307,7 +321,7 @@ impl World {
         let streams: Vec<_> = self
             .streams
             .iter()
-            .filter(|(_, s)| s.sender.node == *id)
+            .filter(|(_, stream)| stream.sender.node == *id)
             .map(|(session, _)| *session)
             .collect();
         for session in streams {
@@ -371,11 +385,11 @@ impl World {
         self.release_holds(leader);
         self.attest_lost_machine(leader);
         self.approve(leader);
-        if !self.nodes.values().any(|n| n.machine.has_admin_api) {
+        if !self.nodes.values().any(|node| node.machine.has_admin_api) {
             self.join_with_admin_api();
         }
 
-        // A failure in an operation fails the operation. Any other is retried only on request.
+        // Outside of an operation, an agent retries a failed change only if a person asks for it.
         let failed_nodes: Vec<_> = self
             .cluster
             .nodes

@@ -3,6 +3,9 @@
 //! An agent opens a *stream* with a hello, and then sends statuses and heartbeats. The member
 //! answers with specs and acknowledgements. Within a stream, messages stay in order, but the stream
 //! can break anywhere. Across streams they can be late, repeated and reordered.
+//!
+//! A member is identified by its index (`to`), and a stream by its `session` number. A *deposed*
+//! leader was replaced but still acts as one. A [`Fence`] is the epoch and generation of a spec.
 
 use std::collections::VecDeque;
 
@@ -59,6 +62,15 @@ pub struct Envelope {
     pub node: NodeId,
     pub session: u64,
     pub message: ToAgent,
+}
+
+/// The name of a rejection in the statistics of a run.
+fn rejection_label(reason: RejectReason) -> &'static str {
+    match reason {
+        RejectReason::Installation => "another installation refused",
+        RejectReason::Decommissioned => "decommissioned one refused",
+        RejectReason::RolledBack | RejectReason::Epoch => "one that was set back refused",
+    }
 }
 
 impl World {
@@ -149,7 +161,7 @@ impl World {
         if member
             .sessions
             .get(node)
-            .is_some_and(|s| s.session == session)
+            .is_some_and(|stream| stream.session == session)
         {
             member.close(node);
         }
@@ -157,7 +169,11 @@ impl World {
 
     /// Delivers the next message of a stream to its member.
     pub fn deliver_to_member(&mut self, session: u64) {
-        let Some(stream) = self.streams.get_mut(&session).filter(|s| !s.blocked) else {
+        let Some(stream) = self
+            .streams
+            .get_mut(&session)
+            .filter(|stream| !stream.blocked)
+        else {
             return;
         };
         let Some((sent_at, message)) = stream.queue.pop_front() else {
@@ -167,10 +183,11 @@ impl World {
         let sender = stream.sender.clone();
         let node = self.nodes.get(&sender.node);
         let is_current_stream = node.is_some_and(|node| node.has_session(session));
-        // Only the current leader can judge an agent without a spec, because such an agent follows
-        // no generation to compare.
+        // A deposed leader refuses an agent whose spec is newer than its own state. That check
+        // fails for an agent with an outdated spec or none, so only the real leader may accept
+        // those.
         let needs_leader =
-            node.is_some_and(|n| n.machine.is_unaccepted || n.agent.ledger.spec.is_none());
+            node.is_some_and(|node| node.machine.is_unaccepted || node.agent.ledger.spec.is_none());
         if !is_current_stream {
             self.count("late message of a former stream");
         }
@@ -224,27 +241,29 @@ impl World {
             return self.close_stream(sender.session);
         }
 
-        // An arm that accepts the agent returns. The others name the refusal for the statistics.
-        let refusal = match member.arrival(sender, &report.status, fence.generation, self.now) {
-            Some(Arrival::New(command)) => return self.register(to, *command, report),
+        // Only the agent of a pod, an ephemeral node, has an arrival.
+        match member.arrival(sender, &report.status, fence.generation, self.now) {
+            Some(Arrival::New(command)) => self.register(to, *command, report),
             Some(Arrival::Clone(_)) => {
                 member
                     .inventory
                     .record_clone(&sender.node, member.clock(self.now));
-                "pod taken for a clone"
+                self.refuse_stream(sender.session, "pod taken for a clone");
             }
-            Some(Arrival::Early(_)) => "pod waits for a lease",
-            _ => match member.reject_if_unknown(sender, fence.generation, self.now) {
-                None => return self.receive_report(to, report),
-                Some(RejectReason::Installation) => "another installation refused",
-                Some(RejectReason::Decommissioned) => "decommissioned one refused",
-                Some(RejectReason::RolledBack | RejectReason::Epoch) => {
-                    "one that was set back refused"
+            Some(Arrival::Early(_)) => self.refuse_stream(sender.session, "pod waits for a lease"),
+            Some(Arrival::Known | Arrival::Rejected(_)) | None => {
+                match member.reject_if_unknown(sender, fence.generation, self.now) {
+                    Some(reason) => self.refuse_stream(sender.session, rejection_label(reason)),
+                    None => self.receive_report(to, report),
                 }
-            },
-        };
-        self.count(refusal);
-        self.close_stream(sender.session);
+            }
+        }
+    }
+
+    /// Closes the stream of an agent that is not accepted, and counts that under `label`.
+    fn refuse_stream(&mut self, session: u64, label: &'static str) {
+        self.count(label);
+        self.close_stream(session);
     }
 
     /// Hands a report to the member, which first registers the agent if that is needed.
@@ -331,7 +350,7 @@ impl World {
         match message {
             // A former stream may be that of another pod of this name.
             ToAgent::Spec(_) if is_pod(&id) && !is_current_stream => {}
-            // A spec may come by any stream, because the agent's fence decides.
+            // A spec may arrive on any stream, because the agent itself rejects an outdated one.
             ToAgent::Spec(spec) => process.inbox.push_back(*spec),
             ToAgent::Ack(sent_at) if is_current_stream => {
                 process.lease_until = process.lease_until.max(sent_at.plus_ms(LEASE_MS))

@@ -16,6 +16,7 @@ use kctl_control_plane::state::ephemeral::EphemeralChange;
 use kctl_control_plane::state::maintenance::NodeChange;
 use kctl_control_plane::state::{ClusterState, Command};
 use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
 
 use super::agent::AgentEvent;
 use super::control::group;
@@ -63,7 +64,8 @@ impl LifecycleChecker {
         }
     }
 
-    /// Checks a command that was accepted.
+    /// Updates the record of installations with an accepted command, and checks dispatches and
+    /// departures.
     pub fn check_command(&mut self, command: &Command, snapshot: &Snapshot<'_>) -> CheckResult {
         let cluster = snapshot.cluster;
         if let Command::ChangeNode { node, change, .. } = command {
@@ -84,25 +86,7 @@ impl LifecycleChecker {
             }
             Command::Dispatch {
                 operation, nodes, ..
-            } => {
-                let is_group_held = cluster
-                    .groups
-                    .get(&group())
-                    .is_some_and(|g| g.hold.is_some());
-                require("Held", !is_group_held, || {
-                    format!("{operation} continues although its group is held")
-                })?;
-                for id in nodes {
-                    let record = cluster.nodes.get(id);
-                    let is_held = record.is_some_and(|r| r.hold.is_some());
-                    require("Held", !is_held, || {
-                        format!("{operation} dispatches {id}, which is held")
-                    })?;
-                    require("Left", cluster.is_staying(id), || {
-                        format!("{operation} dispatches {id}, which is leaving or has left")
-                    })?;
-                }
-            }
+            } => check_dispatch(cluster, operation, nodes)?,
             Command::ChangeNode {
                 node,
                 change: NodeChange::Readmit { nonce, .. },
@@ -114,7 +98,7 @@ impl LifecycleChecker {
                 }
             }
             Command::ChangeNode { node, change, .. } if !cluster.nodes.contains_key(node) => {
-                self.check_departure(node, change, snapshot)?;
+                self.track_departure(node, change, snapshot)?;
             }
             _ => {}
         }
@@ -134,8 +118,9 @@ impl LifecycleChecker {
         }
     }
 
-    /// Checks a change after which the cluster no longer has the node.
-    fn check_departure(
+    /// Records that `change` has removed the node from the cluster. If the leader took the node for
+    /// empty, checks that it is.
+    fn track_departure(
         &mut self,
         node: &NodeId,
         change: &NodeChange,
@@ -174,8 +159,8 @@ impl LifecycleChecker {
         Ok(())
     }
 
-    /// Whether the spec of this generation told the node to leave. An agent follows it until the
-    /// cancellation reaches it.
+    /// Whether the spec of this generation belongs to a decommission that was cancelled later. The
+    /// agent goes on removing plugins until a newer spec reaches it.
     pub fn was_leaving(&self, node: &NodeId, generation: u64) -> bool {
         self.cancelled
             .iter()
@@ -214,6 +199,30 @@ impl LifecycleChecker {
     }
 }
 
+/// Checks that the operation tells no node to act that is held, leaving or gone.
+fn check_dispatch(
+    cluster: &ClusterState,
+    operation: &OperationId,
+    nodes: &[NodeId],
+) -> CheckResult {
+    let is_group_held = cluster
+        .groups
+        .get(&group())
+        .is_some_and(|record| record.hold.is_some());
+    require("Held", !is_group_held, || {
+        format!("{operation} continues although its group is held")
+    })?;
+    for id in nodes {
+        require("Held", !cluster.is_held(id), || {
+            format!("{operation} dispatches {id}, which is held")
+        })?;
+        require("Left", cluster.is_staying(id), || {
+            format!("{operation} dispatches {id}, which is leaving or has left")
+        })?;
+    }
+    Ok(())
+}
+
 impl Snapshot<'_> {
     /// Whether the machine is a node of the cluster, in the state that the cluster knows.
     pub fn is_known(&self, node: &NodeId, machine: &Machine) -> bool {
@@ -224,6 +233,6 @@ impl Snapshot<'_> {
     /// silent, and its spec is newer than its acceptance.
     pub fn is_member(&self, node: &NodeId, generation: u64) -> bool {
         let record = self.cluster.nodes.get(node);
-        record.is_some_and(|r| r.is_staying() && r.since.index <= generation)
+        record.is_some_and(|record| record.is_staying() && record.since.index <= generation)
     }
 }

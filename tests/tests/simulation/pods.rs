@@ -1,9 +1,13 @@
 //! Simulates ephemeral nodes, here called *pods*: they start, stop, crash, vanish and return.
 //!
-//! A pod gets its first spec at the boot gate, before Kong starts. When it ends, it may send a
-//! *goodbye*, which asks the leader to forget it. `churn.rs` has the invariants of pods.
+//! A pod gets its first spec at the *boot gate*, which installs its plugins before Kong starts.
+//! When it ends, it may send a *goodbye*, which asks the leader to forget it. `churn.rs` has the
+//! invariants of pods.
+//!
+//! A *schedule* is the run of one seed. In a *round*, every process works and every message
+//! arrives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_control_plane::desired::{boot_spec, node_spec};
 use kctl_control_plane::state::churn::Departure;
@@ -69,10 +73,10 @@ const PROMPT_GOODBYE_CHANCE: f64 = 0.6;
 #[derive(Debug, Default)]
 pub struct Pods {
     /// The share of new nodes that are pods. Most schedules have none.
-    share: f64,
+    pod_share: f64,
     /// The share of events that are a whole round without faults. It lets operations make progress
     /// between two changes of pods.
-    pace: f64,
+    round_chance: f64,
     /// Containers that have ended, with their disks.
     ended: Vec<(NodeId, Node)>,
     /// Goodbyes on their way to the leader.
@@ -82,21 +86,23 @@ pub struct Pods {
 }
 
 impl Pods {
-    /// Every fifth seed has pods. These seeds cycle through all combinations of share and pace.
+    /// Every fifth seed has pods. These seeds cycle through all combinations of the two settings.
     pub fn of(seed: u64) -> Self {
         if seed % 5 != 4 || super::REGRESSION_SEEDS.contains(&seed) {
             return Self::default();
         }
+        const POD_SHARES: [f64; 3] = [1.0, 1.0, 0.5];
+        const ROUND_CHANCES: [f64; 3] = [0.0, 0.05, 0.15];
         let variant = (seed / 5) as usize;
         Self {
-            share: [1.0, 1.0, 0.5][variant % 3],
-            pace: [0.0, 0.05, 0.15][variant / 3 % 3],
+            pod_share: POD_SHARES[variant % POD_SHARES.len()],
+            round_chance: ROUND_CHANCES[variant / POD_SHARES.len() % ROUND_CHANCES.len()],
             ..Self::default()
         }
     }
 
     pub fn are_enabled(&self) -> bool {
-        self.share > 0.0
+        self.pod_share > 0.0
     }
 
     pub fn is_away(&self, id: &NodeId) -> bool {
@@ -120,21 +126,16 @@ impl Node {
     /// What the agent of a pod tells a member, including the plugins that it has or is about to
     /// fetch.
     pub fn introduction(&self) -> EphemeralAgent {
-        let specs = self
-            .agent
-            .process
-            .iter()
-            .flat_map(|process| process.ledger.spec.iter().chain(&process.inbox));
-        let to_be_fetched = specs
-            .flat_map(|spec| &spec.plugins)
-            .filter(|(_, plugin)| !plugin.staged.is_empty());
-        let plugins = self
-            .machine
-            .stored
-            .keys()
-            .chain(to_be_fetched.map(|(name, _)| name))
-            .cloned()
-            .collect();
+        let mut plugins: BTreeSet<_> = self.machine.stored.keys().cloned().collect();
+        if let Some(process) = &self.agent.process {
+            for spec in process.ledger.spec.iter().chain(&process.inbox) {
+                for (name, plugin) in &spec.plugins {
+                    if !plugin.staged.is_empty() {
+                        plugins.insert(name.clone());
+                    }
+                }
+            }
+        }
         EphemeralAgent {
             group: group(),
             start: self.agent_start(),
@@ -145,7 +146,8 @@ impl Node {
 }
 
 impl World {
-    /// Lets pods come and go. Returns whether that was the whole event.
+    /// Lets pods come and go. Returns true if it ran a round or drew an event for a pod; the caller
+    /// then draws no event of its own.
     pub fn churn_pods(&mut self) -> Result<bool, Violation> {
         if self.rng.random_bool(NOTICE_DEAD_STREAMS_CHANCE) {
             self.close_dead_streams();
@@ -160,7 +162,7 @@ impl World {
             if self.rng.random_bool(SCALE_FROM_ZERO_CHANCE) {
                 self.join();
             }
-        } else if self.rng.random_bool(self.pods.pace) {
+        } else if self.rng.random_bool(self.pods.round_chance) {
             self.run_round()?;
         } else if self.rng.random_bool(POD_EVENT_CHANCE) {
             self.random_pod_event();
@@ -186,7 +188,7 @@ impl World {
 
     /// Decides whether the next node is a pod, and starts it if so. Returns whether it was one.
     pub fn try_join_as_pod(&mut self, has_admin_api: bool) -> bool {
-        let is_pod = self.pods.are_enabled() && self.rng.random_bool(self.pods.share);
+        let is_pod = self.pods.are_enabled() && self.rng.random_bool(self.pods.pod_share);
         if is_pod {
             let id = self.name_for_pod();
             self.start_pod(id, has_admin_api);
@@ -295,16 +297,7 @@ impl World {
     /// Passes the boot gate with the spec of any member, then starts Kong and the agent.
     fn run_container(&mut self, id: NodeId, mut node: Node) {
         node.agent.start();
-        let random_choice = self.random_member();
-        let knows_group = self.members[random_choice]
-            .state
-            .groups
-            .contains_key(&group());
-        let member = if knows_group && self.chaos {
-            random_choice
-        } else {
-            self.leader
-        };
+        let member = self.choose_member_for_boot();
         if self.members[member].applied < self.log.len() {
             self.count("pod started from a lagging member");
         }
@@ -326,15 +319,30 @@ impl World {
         }
 
         node.machine.start(&plugins_in_use(&self.entities));
+        // The name may still belong to a former pod.
         node.machine.is_unaccepted = self
             .cluster
             .nodes
             .get(&id)
-            .is_some_and(|known| known.nonce != nonce);
+            .is_some_and(|record| record.nonce != nonce);
         self.nodes.insert(id, node);
     }
 
-    /// Ends the pod's Kong and agent. Messages that it has sent may still arrive.
+    /// Chooses the member that gives a starting pod its spec. While faults happen, that may be any
+    /// member that knows the group, even a lagging one.
+    fn choose_member_for_boot(&mut self) -> usize {
+        let member = self.random_member();
+        let knows_group = self.members[member].state.groups.contains_key(&group());
+        if knows_group && self.chaos {
+            member
+        } else {
+            self.leader
+        }
+    }
+
+    /// Ends the pod's Kong and agent, and counts that under `label`. `goodbye` is the cause that
+    /// the pod tells the leader; with `None`, it ends silently. Messages that it has sent may still
+    /// arrive.
     fn end_pod(&mut self, id: &NodeId, label: &'static str, goodbye: Option<Departure>) {
         let Some(mut node) = self.nodes.remove(id) else {
             return;
@@ -429,7 +437,8 @@ impl World {
         }
     }
 
-    /// Follows a committed change of a pod, as the leader and the invariants need it.
+    /// Reacts to a committed change of a pod: counts it, ends the lease after a goodbye, and notes
+    /// whether the name now belongs to the running pod.
     pub fn react_to_pod_change(&mut self, id: &NodeId, change: &EphemeralChange) {
         match change {
             EphemeralChange::Arrive { agent, .. } => {
@@ -445,9 +454,9 @@ impl World {
             EphemeralChange::Forget { .. } => self.members[self.leader].inventory.end_lease(id),
         }
         if let Some(node) = self.nodes.get_mut(id) {
-            let known = self.cluster.nodes.get(id);
+            let record = self.cluster.nodes.get(id);
             node.machine.is_unaccepted =
-                known.is_some_and(|known| known.nonce != node.agent.ledger.nonce);
+                record.is_some_and(|record| record.nonce != node.agent.ledger.nonce);
         }
     }
 }
@@ -458,7 +467,7 @@ fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, off
     let has_arrived = state
         .nodes
         .get(id)
-        .is_some_and(|known| known.nonce == agent.start.nonce && known.silent_since().is_none());
+        .is_some_and(|record| record.nonce == agent.start.nonce && record.silent_since().is_none());
     if has_arrived {
         return;
     }

@@ -3,6 +3,11 @@
 //! Time now passes in *rounds*, in which every process works and every message arrives. A simulated
 //! operator resolves what only a person can. Every operation must end, every node must match its
 //! spec, and one more operation must then succeed.
+//!
+//! A *schedule* is the run of one seed. An *entity* is a plugin configuration in Kong, and Kong
+//! neither starts nor reloads without a plugin that has entities.
+
+use std::collections::BTreeSet;
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::maintenance::GroupChange;
@@ -97,6 +102,7 @@ impl World {
         self.remove_by_hand(|_, plugin| plugins.contains(plugin));
     }
 
+    /// Whether the plugin's entities may keep the cluster from converging, for any of five reasons.
     fn has_blocking_entities(&self, plugin: &PluginName) -> bool {
         // Users create entities again and again, which blocks a removal or an install's rollback.
         let has_operation = self
@@ -119,8 +125,7 @@ impl World {
             .nodes
             .keys()
             .any(|id| self.has_failed_to_load(id, plugin));
-        // No Kong starts with an entity of a plugin that no node should have. The plugin's nodes
-        // may all be gone.
+        // If the group does not have the plugin, its entities keep every Kong from starting.
         let is_installed = self
             .cluster
             .groups
@@ -152,7 +157,7 @@ impl World {
         let mismatches: Vec<_> = self
             .nodes
             .keys()
-            .filter_map(|n| self.spec_mismatch(n))
+            .filter_map(|node| self.spec_mismatch(node))
             .collect();
         let waiting = &self.members[self.leader].waiting;
         let node_reasons = self.members[self.leader].inventory.with_fleet(|fleet| {
@@ -169,8 +174,8 @@ impl World {
         let down_nodes = self
             .nodes
             .iter()
-            .filter(|(_, n)| !n.machine.is_up)
-            .map(|(id, n)| format!("{id}: {:?}", n.machine));
+            .filter(|(_, node)| !node.machine.is_up)
+            .map(|(id, node)| format!("{id}: {:?}", node.machine));
         let down_nodes: Vec<_> = down_nodes.collect();
         format!(
             "{:?}, live {live:?}, waiting on {waiting:?}, nodes wait {node_reasons:?}, \
@@ -197,8 +202,8 @@ impl World {
     pub fn has_current_spec(&self, id: &NodeId) -> bool {
         let process = self.nodes[id].agent.process.as_ref();
         process
-            .and_then(|p| p.ledger.spec.as_ref())
-            .is_some_and(|s| s.plugins == node_spec(&self.cluster, id).plugins)
+            .and_then(|process| process.ledger.spec.as_ref())
+            .is_some_and(|spec| spec.plugins == node_spec(&self.cluster, id).plugins)
     }
 
     /// Lets all agents and members do their work and receive their messages. Returns whether there
@@ -227,18 +232,8 @@ impl World {
         let used = plugins_in_use(&self.entities);
         let ids: Vec<_> = self.nodes.keys().cloned().collect();
         for id in &ids {
-            if let Some(node) = self.nodes.get_mut(id) {
-                node.machine.end_short_requests();
-                if !node.machine.is_up {
-                    node.machine.start(&used);
-                }
-                if !node.machine.is_up && node.session.is_some() && !node.machine.is_unaccepted {
-                    // A Kong in a group with entities cannot start without their plugins. A
-                    // rejected agent does not learn which these are.
-                    node.pass_boot_gate(&node_spec(&self.cluster, id));
-                    node.machine.start(&used);
-                }
-            }
+            self.node_mut(id).machine.end_short_requests();
+            self.start_kong_if_down(id, &used);
             if self.nodes[id].session.is_none() {
                 self.connect(id, self.leader);
             }
@@ -253,13 +248,31 @@ impl World {
         Ok(did_work)
     }
 
+    /// Tries to start a stopped Kong. `in_use` are the plugins that have entities.
+    fn start_kong_if_down(&mut self, id: &NodeId, in_use: &BTreeSet<PluginName>) {
+        let Some(node) = self.nodes.get_mut(id) else {
+            return;
+        };
+        if !node.machine.is_up {
+            node.machine.start(in_use);
+        }
+
+        // The start fails if the node lacks one of those plugins. The boot gate installs them, but
+        // only a connected and accepted agent gets the spec for that.
+        let can_get_spec = node.session.is_some() && !node.machine.is_unaccepted;
+        if !node.machine.is_up && can_get_spec {
+            node.pass_boot_gate(&node_spec(&self.cluster, id));
+            node.machine.start(in_use);
+        }
+    }
+
     fn deliver_all_to_members(&mut self) {
         let sessions: Vec<_> = self.streams.keys().copied().collect();
         for session in sessions {
             while self
                 .streams
                 .get(&session)
-                .is_some_and(|s| !s.blocked && !s.queue.is_empty())
+                .is_some_and(|stream| !stream.blocked && !stream.queue.is_empty())
             {
                 self.deliver_to_member(session);
                 self.events += 1;
@@ -290,7 +303,7 @@ impl World {
 
     /// Runs one more operation without faults, which must succeed.
     pub fn check_still_works(&mut self) -> Result<(), Violation> {
-        if !self.nodes.values().any(|n| n.machine.has_admin_api) {
+        if !self.nodes.values().any(|node| node.machine.has_admin_api) {
             // The last node with an Admin API left at the very end.
             self.join_with_admin_api();
             self.converge()?;

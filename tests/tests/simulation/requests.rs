@@ -73,8 +73,8 @@ fn install_operation(
     options: &RequestOptions,
 ) -> Option<Operation> {
     let installed = state.plugin(&group(), plugin);
-    let previous = installed.and_then(|p| p.release);
-    if previous == Some(release) || installed.is_some_and(|p| p.operation.is_some()) {
+    let previous = installed.and_then(|record| record.release);
+    if previous == Some(release) || installed.is_some_and(|record| record.operation.is_some()) {
         return None;
     }
     let nodes = staying_nodes(state);
@@ -133,11 +133,11 @@ pub fn remove(
 ) -> Option<Vec<Command>> {
     let installed = state
         .plugin(&group(), plugin)
-        .filter(|p| p.operation.is_none())?;
+        .filter(|record| record.operation.is_none())?;
     let release = installed.release?;
     if !state
         .staying_nodes_of(&group())
-        .any(|(_, n)| n.facts.has_admin_api)
+        .any(|(_, node)| node.facts.has_admin_api)
     {
         return None;
     }

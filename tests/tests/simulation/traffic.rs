@@ -77,7 +77,11 @@ impl Clients {
         };
         let harmful = digest(&plugin(0), HARMFUL_VERSION);
         let fails = self.outage.is_some_and(|from| now > from)
-            || self.workers.values().flatten().any(|p| p.digest == harmful);
+            || self
+                .workers
+                .values()
+                .flatten()
+                .any(|placement| placement.digest == harmful);
         let crashes = self
             .required_plugin
             .as_ref()
@@ -132,9 +136,20 @@ impl World {
         if self.pods.are_enabled() || self.nodes.len() < 2 {
             return Ok(());
         }
+        // Begin without any plugin configuration in Kong.
         self.remove_by_hand(|_, _| true);
 
-        // An outage that hits all nodes is not the release's fault.
+        self.upgrade_during_outage()?;
+        self.upgrade_to_harmful_release()?;
+        self.remove_required_plugin()?;
+        self.roll_back_beside_websockets()
+            .map_err(|violation| Violation::new("I24", violation.detail))?;
+        self.count("changes under traffic");
+        Ok(())
+    }
+
+    /// The upgrade must succeed, because an outage that hits all nodes is not the release's fault.
+    fn upgrade_during_outage(&mut self) -> Result<(), Violation> {
         let outage = Some(
             self.now
                 .plus_ms((BASELINE_ROUNDS as u64 + ROUNDS_UNTIL_OUTAGE) * ROUND_MS),
@@ -148,8 +163,11 @@ impl World {
             Phase::Succeeded,
             "an upstream's outage",
         )?;
+        Ok(())
+    }
 
-        // A harmful release fails, and gets no further than its first node.
+    /// The upgrade must fail, and get no further than its first node.
+    fn upgrade_to_harmful_release(&mut self) -> Result<(), Violation> {
         let id = self.expect_outcome(
             Clients::default(),
             Change::UpgradeTo(HARMFUL_VERSION),
@@ -163,8 +181,11 @@ impl World {
                 format!("{id} brought a harmful release to more than its first wave"),
             ));
         }
+        Ok(())
+    }
 
-        // A removal that makes workers crash is undone.
+    /// The removal must be undone, because workers crash without the plugin.
+    fn remove_required_plugin(&mut self) -> Result<(), Violation> {
         let required_plugin = Some(plugin(0));
         self.expect_outcome(
             Clients {
@@ -175,10 +196,6 @@ impl World {
             Phase::Compensated,
             "workers that need the plugin",
         )?;
-
-        self.roll_back_beside_websockets()
-            .map_err(|violation| Violation::new("I24", violation.detail))?;
-        self.count("changes under traffic");
         Ok(())
     }
 

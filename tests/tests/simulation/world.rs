@@ -2,6 +2,9 @@
 //! an agent ([`World::step_agent`]) and a commit to the log ([`World::commit`]).
 //!
 //! The other modules add their events to [`World`].
+//!
+//! A *member* is a replica of the control plane, a *pod* is an ephemeral node, and an *entity* is a
+//! plugin configuration in Kong. Names such as I10 are invariants of ARCHITECTURE.md.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -81,9 +84,15 @@ impl Node {
         self.session.is_some_and(|session| session.id == id)
     }
 
-    /// Prepares the node like `sync --once`, before Kong starts.
+    /// Installs the plugins of `spec` before Kong starts, like the product's boot gate (`sync
+    /// --once`). Does nothing while the agent is in the middle of a change.
     pub fn pass_boot_gate(&mut self, spec: &NodeSpec) {
-        let Some(process) = self.agent.process.as_mut().filter(|p| p.is_at_rest()) else {
+        let Some(process) = self
+            .agent
+            .process
+            .as_mut()
+            .filter(|process| process.is_at_rest())
+        else {
             return;
         };
         let mut wanted = plan(spec, &process.ledger, &self.machine.conf.names()).wanted;
@@ -100,8 +109,9 @@ impl Node {
             .create_link_dir(process.reserve_link_dir_number(), &wanted);
         self.machine.conf.edit(&wanted);
         self.machine.prepared = self.machine.conf.clone();
-        if is_pod(&spec.node) {
-            record_arranged(&mut process.ledger, spec, &wanted, true);
+        let is_ephemeral = is_pod(&spec.node);
+        if is_ephemeral {
+            record_arranged(&mut process.ledger, spec, &wanted, is_ephemeral);
         }
         self.agent.ledger = process.ledger.clone();
     }
@@ -191,12 +201,13 @@ impl World {
         for _ in 0..world.rng.random_range(2..=3) {
             world.join();
         }
+        // Let the agents register and report.
         world.run_round()?;
         world.run_round()?;
 
         if world.rng.random_bool(INITIAL_REQUEST_CHANCE) {
             world.chaos = false;
-            world.request(0);
+            world.request(world.leader);
             world.converge()?;
             world.chaos = true;
         }
@@ -274,7 +285,7 @@ impl World {
     ) -> Snapshot<'a> {
         Snapshot {
             cluster,
-            machines: nodes.iter().map(|(id, n)| (id, &n.machine)).collect(),
+            machines: nodes.iter().map(|(id, node)| (id, &node.machine)).collect(),
             entities,
         }
     }
@@ -413,13 +424,14 @@ impl World {
             at: proposal.at,
             commands: proposal.commands,
         });
-        let index = self.log.len() as u64;
-        let commands: Vec<_> = stamp_commands(self.log.last().unwrap(), index).collect();
+        let log_index = self.log.len() as u64;
+        let commands: Vec<_> = stamp_commands(self.log.last().unwrap(), log_index).collect();
         let mut all_accepted = true;
         for (stamp, command) in commands {
             all_accepted &= self.apply_and_check(stamp, &command)?;
         }
 
+        // Release the planner or the agent's stream that has waited for this entry.
         let member = &mut self.members[proposal.from];
         if member.planning == Some(proposal.id) {
             member.planning = None;
@@ -481,17 +493,18 @@ impl World {
         let machine = &self.nodes[id].machine;
         for name in (0..PLUGINS.len()).map(plugin) {
             let wanted = spec.plugins.get(&name);
-            // Outside of operations a failure is final for its grant. The node reports it, and the
-            // next operation tries again.
-            let ledger = &self.nodes[id].agent.ledger;
-            if wanted.is_some_and(|p| {
-                p.operation.is_empty() && ledger.attempts.failure(&name, p.grant).is_some()
-            }) {
+            // After a failure outside of an operation, the agent does not try again by itself. So
+            // that difference is expected.
+            let attempts = &self.nodes[id].agent.ledger.attempts;
+            if let Some(wanted) = wanted
+                && wanted.operation.is_empty()
+                && attempts.failure(&name, wanted.grant).is_some()
+            {
                 continue;
             }
 
             let enabled = wanted
-                .and_then(|p| p.enabled.as_ref())
+                .and_then(|plugin_spec| plugin_spec.enabled.as_ref())
                 .map(ReleaseRef::placement);
             let loaded = machine.loaded.get(&name).cloned().flatten();
             if loaded != enabled || machine.conf.listed.contains(&name) != enabled.is_some() {
@@ -502,7 +515,7 @@ impl World {
 
             let staged: BTreeSet<Placement> = wanted
                 .iter()
-                .flat_map(|p| &p.staged)
+                .flat_map(|plugin_spec| &plugin_spec.staged)
                 .map(ReleaseRef::placement)
                 .collect();
             let stored = machine.stored.get(&name).cloned().unwrap_or_default();

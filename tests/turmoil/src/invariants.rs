@@ -13,6 +13,10 @@
 //! I4 (acknowledged operations exist), I9 (only entities of plugins that are being removed are
 //! deleted) and convergence are in [`crate::people`] and [`crate::kong`]. The others concern
 //! internal state; see the simulation.
+//!
+//! An *entity* is a plugin configuration in Kong. `World::expectations` has what the simulated
+//! users have requested and installed. A check does not fail by itself: it reports to the
+//! [`World`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +24,7 @@ use kctl_node_agent::ledger::Ledger;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 
-use crate::node::{Node, UNMANAGED_PLUGIN};
+use crate::node::{Node, UNMANAGED_PLUGIN, WorkerSet};
 use crate::world::{PluginRequest, World};
 
 /// The number of an invariant, and how it was violated.
@@ -51,7 +55,8 @@ impl DiskChecker {
         }
     }
 
-    /// A removal deletes no files while any node still runs the release.
+    /// Compares the node's releases with those of the last check, and remembers them for the next.
+    /// A removal must delete no files while any node still runs the release (I1).
     fn check_deleted_releases(
         &mut self,
         world: &World,
@@ -88,6 +93,8 @@ impl DiskChecker {
         }
     }
 
+    /// Remembers the version of the agent's spec, which must not be lower than at the last check
+    /// (I8).
     fn check_spec_version(&mut self, node: &Node, violations: &mut Vec<Violation>) {
         let Ok(record) = Ledger::peek(&node.state_dir) else {
             return;
@@ -120,6 +127,13 @@ fn check_running_releases(node: &Node, violations: &mut Vec<Violation>) {
     }
 }
 
+/// The loaded plugins that kctl manages. Only those have a digest.
+fn managed_releases(workers: &WorkerSet) -> impl Iterator<Item = (&PluginName, &Digest)> {
+    workers
+        .iter()
+        .filter_map(|(plugin, digest)| Some((plugin, digest.as_ref()?)))
+}
+
 impl World {
     /// Checks the configuration that a Kong is about to load.
     pub fn check_before_load(&mut self, name: &str) {
@@ -148,11 +162,7 @@ impl World {
             );
         }
 
-        // Only the plugins that kctl manages have a digest.
-        for (plugin, digest) in loaded
-            .iter()
-            .filter_map(|(plugin, digest)| Some((plugin, digest.as_ref()?)))
-        {
+        for (plugin, digest) in managed_releases(&loaded) {
             let Some(expected) = self.expectations.get(plugin) else {
                 continue;
             };
@@ -173,11 +183,7 @@ impl World {
             return;
         };
         let mut violations = Vec::new();
-        for (plugin, digest) in node
-            .loaded
-            .iter()
-            .filter_map(|(plugin, digest)| Some((plugin, digest.as_ref()?)))
-        {
+        for (plugin, digest) in managed_releases(&node.loaded) {
             let file = std::fs::read(node.release_dir(plugin, digest).join("handler.lua")).ok();
             if file.is_none() || file.as_ref() != self.releases.get(digest) {
                 violations.push((

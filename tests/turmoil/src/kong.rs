@@ -4,6 +4,9 @@
 //!
 //! The state of each Kong is a [`Node`] in the shared [`World`]. Some calls also check invariants:
 //! I2 (a node has every plugin that has entities) and I9 (only a removal deletes entities).
+//!
+//! An *entity* is a plugin configuration in Kong. An edit of kong.conf is *unproven* until the
+//! agent has verified that Kong runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -51,12 +54,13 @@ impl Kong {
         let mut world = lock(&self.world);
         let node = world.node(&self.node);
         let now = now_ms();
-        node.old_worker_sets.retain(|(_, until)| *until > now);
+        node.old_worker_sets
+            .retain(|(_, old_workers_end_ms)| *old_workers_end_ms > now);
         action(node)
     }
 
     /// Sleeps for a random number of simulated milliseconds.
-    async fn pause(&self, ms: Range<u64>) {
+    async fn sleep_random_ms(&self, ms: Range<u64>) {
         let ms = lock(&self.world).rng.random_range(ms);
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
@@ -82,7 +86,7 @@ impl Kong {
         Ok(())
     }
 
-    /// Edits kong.conf.
+    /// Edits kong.conf, and marks each added or removed plugin as unproven.
     fn write_conf(&self, wanted: &WantedPlugins) {
         self.with_node(|node| {
             let conf = node.conf.edited(wanted);
@@ -96,6 +100,10 @@ impl Kong {
         self.with_node(|node| node.prepared = node.conf.clone());
     }
 
+    fn prepared_conf(&self) -> Conf {
+        self.with_node(|node| node.prepared.clone())
+    }
+
     /// Reloads the prepared configuration, and checks the invariants before and after.
     fn reload(&self) {
         let mut world = lock(&self.world);
@@ -104,9 +112,9 @@ impl Kong {
         }
         world.check_before_load(&self.node);
         let in_use = world.in_use();
-        let until = now_ms() + world.rng.random_range(LINGER_MS);
+        let old_workers_end_ms = now_ms() + world.rng.random_range(LINGER_MS);
         let node = world.node(&self.node);
-        let is_accepted = node.reload(&in_use, until);
+        let is_accepted = node.reload(&in_use, old_workers_end_ms);
         let loaded: Vec<String> = node.loaded.keys().map(ToString::to_string).collect();
         world.check_after_load(&self.node);
 
@@ -123,7 +131,8 @@ impl Kong {
         ));
     }
 
-    /// The last verified configuration, without the names of unfinished edits.
+    /// The plugins to roll back to: those of `before`. Any that an unproven edit has added are
+    /// removed.
     fn rollback_target(&self, before: &WantedPlugins) -> WantedPlugins {
         let mut target = before.clone();
         let unproven: BTreeSet<PluginName> = self.with_node(|node| node.unproven.clone());
@@ -175,7 +184,7 @@ impl Changes for Kong {
         _: Preflight,
         _: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
-        self.pause(20..150).await;
+        self.sleep_random_ms(20..150).await;
         if !self.with_node(|node| node.passes_preflight(wanted)) {
             return Err(Failure::new(Code::PREFLIGHT_FAILED, "files are missing"));
         }
@@ -216,18 +225,18 @@ impl Changes for Kong {
         if self.try_prove(wanted) {
             return Ok(());
         }
-        self.ensure_can_reload(&self.with_node(|node| node.conf.edited(wanted)))
+        let new_conf = self.with_node(|node| node.conf.edited(wanted));
+        self.ensure_can_reload(&new_conf)
             .map_err(EnactError::Waiting)?;
 
         progress(StepWord::Configuring);
-        self.pause(5..60).await;
+        self.sleep_random_ms(5..60).await;
         self.write_conf(wanted);
-        self.pause(10..120).await;
+        self.sleep_random_ms(10..120).await;
         self.prepare();
-        self.pause(5..60).await;
+        self.sleep_random_ms(5..60).await;
         // Kong may have stopped during the pauses.
-        if let Err(failure) = self.ensure_can_reload(&self.with_node(|node| node.prepared.clone()))
-        {
+        if let Err(failure) = self.ensure_can_reload(&self.prepared_conf()) {
             self.write_conf(&self.rollback_target(before));
             self.prepare();
             return Err(EnactError::Waiting(failure));
@@ -236,7 +245,7 @@ impl Changes for Kong {
         progress(StepWord::Reloading);
         self.reload();
         progress(StepWord::Proving);
-        self.pause(20..300).await;
+        self.sleep_random_ms(20..300).await;
         if self.try_prove(wanted) {
             return Ok(());
         }
@@ -261,11 +270,11 @@ impl Changes for Kong {
         let target = self.rollback_target(before);
         if !self.try_prove(&target) {
             self.write_conf(&target);
-            self.pause(10..120).await;
+            self.sleep_random_ms(10..120).await;
             self.prepare();
-            self.ensure_can_reload(&self.with_node(|node| node.prepared.clone()))?;
+            self.ensure_can_reload(&self.prepared_conf())?;
             self.reload();
-            self.pause(20..300).await;
+            self.sleep_random_ms(20..300).await;
         }
         if self.try_prove(&target) {
             lock(&self.world).count("rolled back on a node");
@@ -288,7 +297,7 @@ impl Changes for Kong {
 #[async_trait]
 impl Entities for Kong {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
-        self.pause(5..40).await;
+        self.sleep_random_ms(5..40).await;
         self.ensure_admin_api()?;
         let world = lock(&self.world);
         Ok(world
@@ -316,7 +325,7 @@ impl Entities for Kong {
     }
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
-        self.pause(5..40).await;
+        self.sleep_random_ms(5..40).await;
         self.ensure_admin_api()?;
         let mut world = lock(&self.world);
         let Some((plugin, _)) = world.entities.remove(id) else {
@@ -340,7 +349,7 @@ impl Entities for Kong {
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
-        self.pause(5..40).await;
+        self.sleep_random_ms(5..40).await;
         self.ensure_admin_api()?;
         let mut world = lock(&self.world);
         let plugin = plugin_of(entity)?;

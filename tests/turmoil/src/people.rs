@@ -2,6 +2,10 @@
 //!
 //! During the faults an operation may fail. Once they have stopped, the next one must succeed, and
 //! the user checks that every node has what the control plane reported.
+//!
+//! The user keeps an *expectation* in the shared [`World`]: what it has requested, and what should
+//! be installed. The invariants compare the nodes with that. An *entity* is a plugin configuration
+//! in Kong.
 
 mod calls;
 mod verify;
@@ -136,7 +140,7 @@ impl Person {
         &mut self,
         faults_stopped: bool,
     ) -> Result<Option<OperationView>, Violation> {
-        let installed = self.world().expectation(&self.plugin.clone()).installed;
+        let installed = self.world().expectation(&self.plugin).installed;
         let request_id = uuid(self.rng.random());
         let (request, id) = match installed {
             Some(digest) if self.rng.random_bool(REMOVE_PROBABILITY) => {
@@ -157,7 +161,7 @@ impl Person {
             }
         };
         let Some(id) = id else {
-            self.world().expectation(&self.plugin.clone()).request = None;
+            self.world().expectation(&self.plugin).request = None;
             return Ok(None);
         };
 
@@ -189,7 +193,7 @@ impl Person {
         let error_code = view
             .error
             .as_ref()
-            .map(|e| e.code.clone())
+            .map(|error| error.code.clone())
             .unwrap_or_default();
         world.log(format!(
             "{}: {} {} {error_code}",
@@ -220,10 +224,16 @@ impl Person {
         world.count(outcome);
 
         // A successful removal deletes the entities. After any other result they must still exist.
-        let is_removed = outcome == "removals succeeded";
-        let unexpected_entity = entity_ids
-            .into_iter()
-            .find(|id| world.entities.contains_key(id) == is_removed);
+        let is_removed = view.phase == "Succeeded" && matches!(request, PluginRequest::Remove(_));
+        let unexpected_entity = if is_removed {
+            entity_ids
+                .iter()
+                .find(|id| world.entities.contains_key(*id))
+        } else {
+            entity_ids
+                .iter()
+                .find(|id| !world.entities.contains_key(*id))
+        };
         if let Some(id) = unexpected_entity {
             let presence = if is_removed {
                 "is there"
@@ -298,27 +308,8 @@ impl Person {
             let result = self
                 .call(|channel| async { OperationServiceClient::new(channel).get(get).await })
                 .await;
-            match result {
-                Ok(view)
-                    if matches!(
-                        view.phase.as_str(),
-                        "Succeeded" | "Failed" | "Aborted" | "Compensated"
-                    ) =>
-                {
-                    return Ok(view);
-                }
-                Ok(view) if view.phase == "Paused" => self.retry(id).await,
-                Ok(view) if self.is_overdue(since) => {
-                    return Err(format!(
-                        "liveness: {} {} stands at {}: {:?}",
-                        self.plugin, view.kind, view.phase, view.waiting_on
-                    ));
-                }
-                Ok(_) if wants_to_abort && self.rng.random_bool(ABORT_NOW_PROBABILITY) => {
-                    wants_to_abort = false;
-                    self.abort(id).await;
-                }
-                Ok(_) => {}
+            let view = match result {
+                Ok(view) => view,
                 // Durability (I4): an acknowledged operation is never lost.
                 Err(fault) if fault.code.as_str().contains("NOT_FOUND") => {
                     return Err(format!(
@@ -329,7 +320,22 @@ impl Person {
                 Err(fault) if self.is_overdue(since) => {
                     return Err(format!("liveness: no member knows {id}: {fault}"));
                 }
-                Err(_) => {}
+                Err(_) => continue,
+            };
+
+            if has_ended(&view) {
+                return Ok(view);
+            }
+            if view.phase == "Paused" {
+                self.retry(id).await;
+            } else if self.is_overdue(since) {
+                return Err(format!(
+                    "liveness: {} {} stands at {}: {:?}",
+                    self.plugin, view.kind, view.phase, view.waiting_on
+                ));
+            } else if wants_to_abort && self.rng.random_bool(ABORT_NOW_PROBABILITY) {
+                wants_to_abort = false;
+                self.abort(id).await;
             }
         }
     }
@@ -360,6 +366,13 @@ impl Person {
             .insert(id.clone());
         world.entities.insert(id, (self.plugin.clone(), entity));
     }
+}
+
+fn has_ended(view: &OperationView) -> bool {
+    matches!(
+        view.phase.as_str(),
+        "Succeeded" | "Failed" | "Aborted" | "Compensated"
+    )
 }
 
 /// A UUID of version 4.

@@ -4,7 +4,7 @@
 //! If the verification fails, the agent takes the same steps back to the plugins that it verified
 //! last. These are the steps of the product's gateway, and the agent can be killed between any two.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kctl_node_agent::gateway::WantedPlugins;
 use kctl_shared::codes::Code;
@@ -13,7 +13,7 @@ use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 
 use super::{AgentEvent, Environment, Process, Reload, plugins_in_use};
-use crate::machine::Machine;
+use crate::machine::{Conf, Machine};
 
 /// The next step of a change of Kong.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -38,6 +38,12 @@ pub struct Change {
     pub should_fail: bool,
 }
 
+/// Whether the agent can tell that Kong would refuse `conf`, because it lacks a plugin that is
+/// still configured. The agent sees those configurations only through an Admin API.
+fn expects_refusal(machine: &Machine, conf: &Conf, env: &Environment<'_>) -> bool {
+    machine.has_admin_api && !plugins_in_use(env.entities).is_subset(&conf.listed)
+}
+
 impl Process {
     /// The configuration to roll back to: the verified plugins, and no others of kctl.
     pub(super) fn rollback_target(&self) -> WantedPlugins {
@@ -59,53 +65,29 @@ impl Process {
         machine: &mut Machine,
         env: &mut Environment<'_>,
     ) -> Option<Change> {
-        let in_use = plugins_in_use(env.entities);
-        let former_plugins = self.rollback_target();
         change.next_step = match change.next_step {
-            ChangeStep::Write => {
-                if machine.matches(&change.wanted) {
-                    self.record_proof(change);
-                    return None;
-                }
-                if !machine.is_up {
-                    self.retry_later(&change, Code::KONG_DOWN, env.now);
-                    return None;
-                }
-                let mut new_conf = machine.conf.clone();
-                new_conf.edit(&change.wanted);
-                // Kong would refuse a list without a plugin that still has entities.
-                if machine.has_admin_api && !in_use.is_subset(&new_conf.listed) {
-                    self.retry_later(&change, Code::IN_USE_NOT_ENABLED, env.now);
-                    return None;
-                }
-                machine.conf = new_conf;
-                ChangeStep::Prepare
+            ChangeStep::Write if machine.matches(&change.wanted) => {
+                // Kong needs no change.
+                self.record_proof(change);
+                return None;
             }
+            ChangeStep::Write => self.write_conf(&change, machine, env)?,
             ChangeStep::Prepare => {
                 machine.prepared = machine.conf.clone();
                 ChangeStep::Reload
             }
-            ChangeStep::Reload if machine.matches(&change.wanted) => ChangeStep::Prove,
-            ChangeStep::Reload if !machine.is_up => {
-                // No reload was sent, so restoring the files is enough.
-                machine.conf.edit(&former_plugins);
-                machine.prepared = machine.conf.clone();
-                self.retry_later(&change, Code::KONG_DOWN, env.now);
-                return None;
-            }
-            ChangeStep::Reload => {
-                self.reload(machine, &in_use, env);
-                ChangeStep::Prove
-            }
+            ChangeStep::Reload => self.reload_for_change(&change, machine, env)?,
             ChangeStep::Prove if machine.matches(&change.wanted) && !change.should_fail => {
                 self.record_proof(change);
                 return None;
             }
+            // The verification has failed.
             ChangeStep::Prove => ChangeStep::RollbackWrite,
             ChangeStep::RollbackWrite => {
+                let former_plugins = self.rollback_target();
                 if machine.matches(&former_plugins) {
-                    env.events.push(AgentEvent::RolledBack);
-                    return self.finish_rollback(&change);
+                    self.finish_rollback(&change, env);
+                    return None;
                 }
                 machine.conf.edit(&former_plugins);
                 ChangeStep::RollbackPrepare
@@ -115,33 +97,78 @@ impl Process {
                 ChangeStep::RollbackReload
             }
             ChangeStep::RollbackReload => {
-                let would_be_refused =
-                    machine.has_admin_api && !in_use.is_subset(&machine.prepared.listed);
-                if !would_be_refused && machine.is_up {
-                    self.reload(machine, &in_use, env);
-                }
-                if machine.matches(&former_plugins) {
-                    env.events.push(AgentEvent::RolledBack);
-                    return self.finish_rollback(&change);
-                }
-                // The rollback did not take effect. It stays due, unless the node waits for the
-                // next start of Kong anyway.
-                self.ledger.rollback_due = !self.ledger.next_start.is_awaited();
-                self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
+                self.reload_for_rollback(&change, machine, env);
                 return None;
             }
         };
         Some(change)
     }
 
-    fn reload(
+    /// Edits kong.conf. Returns the next step, or `None` if the change has to be tried again later.
+    fn write_conf(
         &mut self,
+        change: &Change,
         machine: &mut Machine,
-        in_use: &BTreeSet<PluginName>,
+        env: &Environment<'_>,
+    ) -> Option<ChangeStep> {
+        if !machine.is_up {
+            self.retry_later(change, Code::KONG_DOWN, env.now);
+            return None;
+        }
+        let mut new_conf = machine.conf.clone();
+        new_conf.edit(&change.wanted);
+        if expects_refusal(machine, &new_conf, env) {
+            self.retry_later(change, Code::IN_USE_NOT_ENABLED, env.now);
+            return None;
+        }
+        machine.conf = new_conf;
+        Some(ChangeStep::Prepare)
+    }
+
+    /// Reloads Kong if needed. Returns the next step, or `None` if the change has to be tried again
+    /// later.
+    fn reload_for_change(
+        &mut self,
+        change: &Change,
+        machine: &mut Machine,
+        env: &mut Environment<'_>,
+    ) -> Option<ChangeStep> {
+        if !machine.is_up {
+            // No reload was sent, so restoring the files is enough.
+            machine.conf.edit(&self.rollback_target());
+            machine.prepared = machine.conf.clone();
+            self.retry_later(change, Code::KONG_DOWN, env.now);
+            return None;
+        }
+        if !machine.matches(&change.wanted) {
+            self.reload(machine, env);
+        }
+        Some(ChangeStep::Prove)
+    }
+
+    /// Takes the last step of a rollback. The change has failed, whether the rollback works or not.
+    fn reload_for_rollback(
+        &mut self,
+        change: &Change,
+        machine: &mut Machine,
         env: &mut Environment<'_>,
     ) {
+        if machine.is_up && !expects_refusal(machine, &machine.prepared, env) {
+            self.reload(machine, env);
+        }
+        if machine.matches(&self.rollback_target()) {
+            self.finish_rollback(change, env);
+            return;
+        }
+        // The rollback did not take effect. It stays due, unless the node waits for the next start
+        // of Kong anyway.
+        self.ledger.rollback_due = !self.ledger.next_start.is_awaited();
+        self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
+    }
+
+    fn reload(&mut self, machine: &mut Machine, env: &mut Environment<'_>) {
         let before = machine.loaded.clone();
-        if machine.reload(in_use) {
+        if machine.reload(&plugins_in_use(env.entities)) {
             env.events.push(AgentEvent::Reloaded(Reload {
                 before,
                 after: machine.loaded.clone(),
@@ -151,10 +178,10 @@ impl Process {
         }
     }
 
-    fn finish_rollback(&mut self, change: &Change) -> Option<Change> {
+    fn finish_rollback(&mut self, change: &Change, env: &mut Environment<'_>) {
+        env.events.push(AgentEvent::RolledBack);
         self.ledger.rollback_due = false;
         self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
-        None
     }
 
     fn record_proof(&mut self, change: Change) {

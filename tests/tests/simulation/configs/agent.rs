@@ -57,7 +57,7 @@ impl Process {
     /// Compares, or makes one write. Returns whether it did anything.
     pub fn config_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
         let Some(mut round) = self.configs.round.take() else {
-            return self.compare(machine, env);
+            return self.begin_round_if_due(machine, env);
         };
         // A lease that ran out since the last write does not count, even if it was renewed.
         let is_leased = env.now < round.lease_end && self.has_lease(env.now);
@@ -128,14 +128,16 @@ impl Process {
         self.configs.report = Some(report);
     }
 
-    /// Compares Kong with the task's set and begins a round, if that is due.
-    fn compare(&mut self, machine: &Machine, env: &Environment<'_>) -> bool {
+    /// Compares Kong with the task's revision, which begins a round. Returns whether it did
+    /// anything.
+    fn begin_round_if_due(&mut self, machine: &Machine, env: &Environment<'_>) -> bool {
         let Some(task) = self
             .ledger
             .spec
             .as_ref()
             .and_then(|spec| spec.configs.clone())
         else {
+            // Without a task, the only work is to withdraw the report on the former one.
             return self.configs.report.take().is_some();
         };
         let report = self.report_on(&task);
@@ -164,12 +166,14 @@ impl Process {
         let mut pending_writes = env
             .config_store
             .differences(env.entities, set, &task.except);
+        // Once the agent has seen the revision in Kong, its remaining task no longer writes it.
         let remaining_task = remaining_task(&task, self.configs.done.as_ref());
         pending_writes.retain(|(id, _)| {
             may_write(&remaining_task, &set.changed, id) || remaining_task.refused.contains_key(id)
         });
 
-        // Rejected configurations are tried again now and then.
+        // Keep reporting a refused configuration instead of writing it again. A refusal in the last
+        // report expires after a while, unlike one that is part of the task.
         let is_retry_due = env.now.since(self.configs.refused_at) >= TRY_REFUSED_EVERY_MS;
         let mut refused = BTreeMap::new();
         for (id, _) in &pending_writes {
@@ -197,12 +201,12 @@ impl Process {
 
     /// The current report if it is about this task, or else an empty one.
     fn report_on(&self, task: &ConfigTask) -> ConfigReport {
-        let known = self
+        let current_report = self
             .configs
             .report
             .clone()
             .filter(|report| report.grant == task.grant);
-        known.unwrap_or_else(|| ConfigReport::for_task(task))
+        current_report.unwrap_or_else(|| ConfigReport::for_task(task))
     }
 
     /// Reports why the work cannot continue. Returns whether that changed the report.

@@ -45,10 +45,10 @@ impl World {
 
         let newest = record.configs.newest();
         let mut set = newest
-            .map(|r| self.config_store.sets[&r.set].clone())
+            .map(|revision| self.config_store.sets[&revision.set].clone())
             .unwrap_or_default();
         // Changes add up until a revision is applied.
-        if newest.is_some_and(|r| r.applied.is_some()) {
+        if newest.is_some_and(|revision| revision.applied.is_some()) {
             set.changed.clear();
         }
         let id = format!(
@@ -135,8 +135,13 @@ impl World {
         let serial = self.next_serial();
         self.count("configuration changed by others");
         self.add_trace(|| format!("{id} changed by others"));
-        self.config_store
-            .note_drift(&id, self.cluster.groups.get(&group()).map(|g| &g.configs));
+        self.config_store.note_drift(
+            &id,
+            self.cluster
+                .groups
+                .get(&group())
+                .map(|record| &record.configs),
+        );
         self.config_store.values.insert(id, serial);
     }
 }

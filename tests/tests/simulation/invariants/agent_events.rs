@@ -60,7 +60,7 @@ impl Checker {
                 require("I1", !is_needed, || {
                     format!("{node} deleted files of {plugin} that its workers need")
                 })?;
-                if takes_part(node, generation, snapshot) {
+                if must_keep_removal_order(node, generation, snapshot) {
                     check_purge(node, plugin, placement, snapshot)?;
                 }
             }
@@ -91,7 +91,7 @@ impl Checker {
         for plugin in after.keys().filter(|plugin| !before.contains_key(*plugin)) {
             self.check_restore_order(node, plugin, snapshot)?;
         }
-        if !takes_part(node, generation, snapshot) {
+        if !must_keep_removal_order(node, generation, snapshot) {
             return Ok(());
         }
 
@@ -100,10 +100,9 @@ impl Checker {
                 self.last_admin_drop
                     .insert(plugin.clone(), self.event_clock);
             }
-            // The order does not bind the rollback of an unverified change, or a leaving node.
-            if reload.proven.listed.contains_key(plugin)
-                && !self.node_lifecycle.was_leaving(node, generation)
-            {
+            // A node may drop a plugin at any time to roll back an unverified change, or to leave.
+            let was_verified = reload.proven.listed.contains_key(plugin);
+            if was_verified && !self.node_lifecycle.was_leaving(node, generation) {
                 self.check_drop_order(node, plugin, generation, snapshot)?;
             }
         }
@@ -128,7 +127,8 @@ impl Checker {
             return Ok(());
         }
 
-        // A node whose Admin API became known later joins at the operation's current step.
+        // This node has no Admin API, so the nodes with one must have dropped the plugin already.
+        // Only those count that were known when the removal was requested.
         let mut admin_nodes = self.admin_nodes.get(&operation.id).into_iter().flatten();
         let other = admin_nodes.find(|other| snapshot.has_loaded(other, plugin));
         require("I2", other.is_none(), || {
@@ -166,9 +166,10 @@ impl Checker {
     }
 }
 
-/// Whether the order of operations binds this node.
-fn takes_part(node: &NodeId, generation: u64, snapshot: &Snapshot<'_>) -> bool {
-    // A pod follows the spec of its boot gate while its name still belongs to a former one.
+/// Whether the node has to drop plugins and delete files in the order of a removal. That holds only
+/// for a node that takes part in operations, and follows a spec from after its acceptance.
+fn must_keep_removal_order(node: &NodeId, generation: u64, snapshot: &Snapshot<'_>) -> bool {
+    // While its name still belongs to a former pod, a new pod keeps the spec that it booted with.
     let is_waiting_pod = is_pod(node) && snapshot.machines[node].is_unaccepted;
     snapshot.is_member(node, generation) && !is_waiting_pod
 }
@@ -218,14 +219,17 @@ fn allows_drop(operation: &Operation, node: &NodeId, generation: u64) -> bool {
         Phase::RollingBack | Phase::Failed => true,
         // A pod that was silent during the rollback follows when it returns.
         Phase::Aborted if is_pod(node) => true,
-        // A new installation must prove again what its predecessor had proved. Until it gets that
-        // spec, it is in the state from before the operation.
-        _ => operation
-            .steps
-            .iter()
-            .filter(|step| step.kind == StepKind::Enable)
-            .filter_map(|step| step.nodes.get(node))
-            .any(|entry| entry.grant.is_none_or(|grant| grant.index > generation)),
+        // A reinstalled node starts over, so it may lack the plugin until it is told to enable it.
+        _ => is_yet_to_enable(operation, node, generation),
+    }
+
+    /// Whether the node is in a wave of the install that has not dispatched it, or only after the
+    /// `generation` of the spec that the node follows.
+    fn is_yet_to_enable(install: &Operation, node: &NodeId, generation: u64) -> bool {
+        install
+            .steps_of(StepKind::Enable)
+            .filter_map(|wave| wave.nodes.get(node))
+            .any(|entry| entry.grant.is_none_or(|grant| grant.index > generation))
     }
 }
 
@@ -236,10 +240,7 @@ fn check_purge(
     placement: &Placement,
     snapshot: &Snapshot<'_>,
 ) -> CheckResult {
-    let record = snapshot.cluster.plugin(&group(), plugin);
-    let Some(operation) =
-        record.and_then(|record| snapshot.cluster.operations.get(record.operation.as_ref()?))
-    else {
+    let Some(operation) = snapshot.cluster.operation_on(&group(), plugin) else {
         return Ok(());
     };
     if operation.kind != OperationKind::Remove || operation.release != placement.digest {
@@ -283,7 +284,7 @@ fn joined_during_purge(removal: &Operation, node: &NodeId, snapshot: &Snapshot<'
         .rfind(|step| step.kind == StepKind::Disable)
         .and_then(|step| step.finished_at);
 
-    let joined_after_purge_began = Some(record.since) > first_purge_grant;
+    let joined_after_purge_began = first_purge_grant.is_none_or(|grant| record.since > grant);
     let joined_after_unload = unloaded_at.is_some_and(|at| at <= record.joined_at);
     joined_after_purge_began || (is_pod(node) && joined_after_unload)
 }
@@ -317,14 +318,17 @@ fn nodes_lacking_plugin<'a>(
 /// Whether the node was accepted after all steps that would wait for it. It then gets the plugin
 /// while entities are being restored.
 fn joined_after_its_steps(operation: &Operation, node: &NodeId, snapshot: &Snapshot<'_>) -> bool {
-    let mut steps = operation
-        .steps
-        .iter()
-        .filter(|step| step.nodes.contains_key(node));
-    let last_grant = steps
-        .clone()
-        .filter_map(|step| step.nodes.get(node)?.grant)
-        .max();
-    let accepted_at = snapshot.cluster.nodes.get(node).map(|record| record.since);
-    accepted_at > last_grant && steps.all(|step| step.is_over())
+    let Some(record) = snapshot.cluster.nodes.get(node) else {
+        return false;
+    };
+    for step in &operation.steps {
+        let Some(entry) = step.nodes.get(node) else {
+            continue;
+        };
+        let was_dispatched_since_joining = entry.grant.is_some_and(|grant| grant >= record.since);
+        if !step.is_over() || was_dispatched_since_joining {
+            return false;
+        }
+    }
+    true
 }

@@ -1,7 +1,11 @@
 //! Tests managed plugin configurations: their revisions, the one node that writes them to Kong, and
 //! the watch on traffic afterwards.
 //!
-//! The leader gives the task of writing to node 0, as long as that node can do it.
+//! The leader gives the task of writing to node 0, as long as that node can do it. `run_leader`
+//! returns how many commands the leader proposed, so 0 means that it waits.
+//!
+//! *Drift* is a change that others make in Kong, and to *heal* it is to undo it. An agent measures
+//! traffic in *slices*, short spans of time. A *denial* is an answer with 4xx.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -159,6 +163,22 @@ impl Cluster {
         );
     }
 
+    /// Sets the first revision with a watch on traffic, and lets node 0 report it as written.
+    fn write_watched_revision(&mut self) {
+        let watch = RevisionWatch {
+            check: TrafficCheck::Enforce,
+            ..RevisionWatch::default()
+        };
+        self.report(1, None);
+        self.set_revision(ConfigRevision {
+            watch: Some(watch),
+            ..revision(1)
+        })
+        .unwrap();
+        self.run_leader();
+        self.report_done(0, BTreeMap::new());
+    }
+
     /// Node 0 reports that it is done, but that the data plane `id` has lost its connection.
     fn report_disconnected_plane(&mut self, id: &str) {
         let plane = LatePlane {
@@ -189,9 +209,11 @@ fn denials(count: u64) -> Counts {
     }
 }
 
-/// Runs the watch of a revision that Kong gets in [`REVISION_SECOND`], and that its workers have 10
-/// seconds later. `answers` gives the answers in each slice of a second. `report_offset` shifts the
-/// reports by some slices.
+/// Runs traffic through node 0 until the watch of a revision has an outcome. Kong gets the revision
+/// in [`REVISION_SECOND`], and its workers may need 10 seconds more.
+///
+/// `answers` takes a second of the run, and returns what clients get in each slice of that second.
+/// The agent reports once in [`SLICES_PER_REPORT`] slices, and `report_offset` says in which.
 fn run_watch(report_offset: u64, answers: impl Fn(u64) -> Counts) -> WatchOutcome {
     let mut cluster = Cluster::new();
     let mut traffic = TrafficReport {
@@ -201,19 +223,7 @@ fn run_watch(report_offset: u64, answers: impl Fn(u64) -> Counts) -> WatchOutcom
     };
     for slice_number in 0..100 {
         if slice_number == REVISION_SECOND * SLICES_PER_SECOND {
-            let watch = RevisionWatch {
-                check: TrafficCheck::Enforce,
-                ..RevisionWatch::default()
-            };
-            cluster.report(1, None);
-            cluster
-                .set_revision(ConfigRevision {
-                    watch: Some(watch),
-                    ..revision(1)
-                })
-                .unwrap();
-            cluster.run_leader();
-            cluster.report_done(0, BTreeMap::new());
+            cluster.write_watched_revision();
         }
 
         // Node 0 measures one more slice, and reports its timeline now and then.
@@ -337,22 +347,25 @@ fn each_healing_of_drift_gets_one_audit_record() {
     cluster.run_leader();
     cluster.report_done(0, BTreeMap::new());
     cluster.run_leader();
-    let healed = |at| {
-        Some(HealReport {
+
+    // Reports a healing at the time `at`, and returns how many records the leader proposes.
+    let mut report_healing = |at: u64| {
+        let healed = HealReport {
             at: Timestamp(at),
             what: vec!["cors differs".into()],
-        })
-    };
-    // The second report repeats the first one's time, so it is about the same healing.
-    for (at, records) in [(5, 1), (5, 0), (6, 1)] {
+        };
         let report = ConfigReport {
             scans: 1,
-            healed: healed(at),
+            healed: Some(healed),
             ..ConfigReport::for_task(&cluster.task(0).unwrap())
         };
         cluster.report(0, Some(report));
-        assert_eq!(cluster.run_leader(), records);
-    }
+        cluster.run_leader()
+    };
+    assert_eq!(report_healing(5), 1);
+    // The same time means the same healing.
+    assert_eq!(report_healing(5), 0);
+    assert_eq!(report_healing(6), 1);
     let last = cluster.state.audit.recent.back().unwrap();
     assert_eq!(&*last.verb, "config.heal");
     assert_eq!(&*last.detail, "cors differs");

@@ -210,10 +210,8 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
     // A node that stays away until it is forgotten loses its leftover too.
     for (absence_ms, expected_leftovers) in [(0, 1), (FORGET_AFTER_MS, 0)] {
         let mut pods = pods_with_plugin(&["a", "b"]);
-        let agent = EphemeralAgent {
-            plugins: BTreeSet::from([pods.plugin()]),
-            ..pods.silence("b")
-        };
+        let mut agent = pods.silence("b");
+        agent.plugins = BTreeSet::from([pods.plugin()]);
         let leftovers = |pods: &Pods| pods.state.groups[&group()].leftovers.len();
         pods.remove();
 
@@ -315,10 +313,12 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
     // Now `a` writes the configurations, and has a lease for that.
     let connect = |pods: &Pods, name, stream| pods.decide_arrival(name, pods.new_agent(), stream);
 
+    // A new agent asks for each name. That of a permanent node needs approval.
     assert_eq!(
         connect(&pods, "machine", Stream::Closed),
         Arrival::Rejected(RejectReason::Installation)
     );
+    // The name of `b` is free once its agent has disconnected.
     assert!(matches!(
         connect(&pods, "b", Stream::Open),
         Arrival::Clone(_)
@@ -327,12 +327,13 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
         connect(&pods, "b", Stream::Closed),
         Arrival::New(_)
     ));
+    // That of `a` stays taken while its lease lasts.
     assert!(matches!(
         connect(&pods, "a", Stream::Closed),
         Arrival::Early(_)
     ));
 
-    // A new leader has heard of the applier, but has not renewed its lease yet.
+    // A new leader has heard of `a`, but has not renewed its lease yet.
     let reports = [(
         node("a"),
         AgentReport {
@@ -360,49 +361,8 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
     ));
 }
 
-/// Lets the pods with these numbers replace each other. Two run at a time, and every fourth one
-/// falls silent instead of saying goodbye.
-fn replace_pods(pods: &mut Pods, numbers: std::ops::Range<usize>) {
-    for n in numbers {
-        let name = format!("pod-{n:05}");
-        let former = format!("pod-{:05}", n - 2);
-
-        // Each pod joins with the token that `after_churn` has created.
-        let id = "pods".into();
-        let hash = Digest::of(b"token");
-        let key = Digest::of(name.as_bytes());
-        let change = AccessChange::RedeemEphemeral {
-            id,
-            hash,
-            node: node(&name),
-            group: group(),
-            key,
-        };
-        pods.apply(Command::ChangeAccess {
-            change: Box::new(change),
-            reason: String::new(),
-        })
-        .unwrap();
-
-        pods.start(&name);
-        pods.run_round();
-        pods.restart(&name);
-        pods.wait(1_500);
-        if n % 4 == 0 {
-            pods.silence(&former);
-        } else {
-            pods.end(&former, Departure::Stopped);
-        }
-        pods.fleet.prune(&pods.state, pods.now);
-    }
-}
-
-/// A group that `count` pods have passed through: at rest, during a paused install, and during a
-/// removal that still waits.
-fn after_churn(count: usize) -> Pods {
-    let mut pods = Pods::new(&["pod-00000", "pod-00001"]);
-
-    // An encrypted cluster with a join token that outlasts the test, and managed configurations.
+/// Turns encryption on, with a token that lets any number of pods join and outlasts the test.
+fn create_join_token(pods: &mut Pods) {
     let ttl_ms = 1 << 40;
     let purpose = TokenPurpose::Nodes {
         group: group(),
@@ -425,6 +385,52 @@ fn after_churn(count: usize) -> Pods {
         change: Box::new(change),
         reason: String::new(),
     });
+}
+
+/// Lets a pod use the token of [`create_join_token`].
+fn redeem_join_token(pods: &mut Pods, name: &str) {
+    let change = AccessChange::RedeemEphemeral {
+        id: "pods".into(),
+        hash: Digest::of(b"token"),
+        node: node(name),
+        group: group(),
+        key: Digest::of(name.as_bytes()),
+    };
+    pods.apply(Command::ChangeAccess {
+        change: Box::new(change),
+        reason: String::new(),
+    })
+    .unwrap();
+}
+
+/// Lets the pods with these numbers replace each other. Two run at a time, and every fourth one
+/// falls silent instead of saying goodbye.
+fn replace_pods(pods: &mut Pods, numbers: std::ops::Range<usize>) {
+    for n in numbers {
+        let name = format!("pod-{n:05}");
+        let former = format!("pod-{:05}", n - 2);
+
+        redeem_join_token(pods, &name);
+        pods.start(&name);
+        pods.run_round();
+        pods.restart(&name);
+        pods.wait(1_500);
+        if n % 4 == 0 {
+            pods.silence(&former);
+        } else {
+            pods.end(&former, Departure::Stopped);
+        }
+        pods.fleet.prune(&pods.state, pods.now);
+    }
+}
+
+/// A group that `count` pods have passed through: at rest, during a paused install, and during a
+/// removal that still waits.
+fn after_churn(count: usize) -> Pods {
+    let mut pods = Pods::new(&["pod-00000", "pod-00001"]);
+
+    // An encrypted cluster with managed configurations and one permanent node, at rest.
+    create_join_token(&mut pods);
     pods.apply_as_person(Command::SetConfigs {
         group: group(),
         revision: Box::new(revision(1)),
@@ -499,10 +505,38 @@ fn pods_that_came_and_went_leave_nothing_behind() {
 
 #[test]
 fn a_silent_pod_makes_the_result_partial_unless_its_supervised_agent_hung_up() {
-    // A supervised agent that hangs up has ended with its Kong. After a timeout, or without
-    // supervision, the Kong may still serve.
-    for (is_supervised, closed_after_ms, is_partial) in
-        [(true, 0, false), (true, 10_000, true), (false, 0, true)]
+    struct Case {
+        /// The agent runs in Kong's container.
+        is_supervised: bool,
+        /// The time from its last sign of life to the end of its stream.
+        closed_after_ms: u64,
+        is_partial: bool,
+    }
+    let cases = [
+        // The agent hung up, so it has ended together with its Kong.
+        Case {
+            is_supervised: true,
+            closed_after_ms: 0,
+            is_partial: false,
+        },
+        // The stream timed out, so the pod may only be cut off.
+        Case {
+            is_supervised: true,
+            closed_after_ms: 10_000,
+            is_partial: true,
+        },
+        // This Kong may go on serving without its agent.
+        Case {
+            is_supervised: false,
+            closed_after_ms: 0,
+            is_partial: true,
+        },
+    ];
+    for Case {
+        is_supervised,
+        closed_after_ms,
+        is_partial,
+    } in cases
     {
         let mut pods = pods_with_plugin(&["a", "b"]);
         pods.silence("b");

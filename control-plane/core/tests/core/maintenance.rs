@@ -1,6 +1,9 @@
 //! Tests how operations deal with changes to nodes and groups: holds, maintenance windows,
 //! decommissioning, readmission of agents, and nodes that gain or lose their Admin API.
 //!
+//! An *entity* is a configuration of the plugin in Kong. A *grant* identifies the decision that
+//! lets a node act, and `boot` numbers the starts of its agent.
+//!
 //! `SUPERSEDED` is the rejection of a command that was decided on an older state.
 //!
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
@@ -588,8 +591,9 @@ fn a_barrier_is_rejected_if_it_came_to_need_a_scan_after_the_decision() {
     };
     world.try_propose(settle).unwrap();
 
-    // The next nodes have an Admin API, so the barrier needs no scan. They disappear before the
-    // command is applied.
+    // Kong must be scanned for entities after the last wave with an Admin API. The next wave still
+    // has such nodes, so the leader would decide without a scan (the default grant). But they
+    // disappear before its command is applied.
     let advance = |scanned| Command::AdvanceCursor {
         operation: operation.clone(),
         from,
@@ -840,6 +844,35 @@ fn reconcile_retries_a_failure_outside_of_operations() {
     world.assert_running_everywhere("2.0.0");
 }
 
+/// Sometimes changes a random node, and then returns the name of the action with its result. Most
+/// calls change nothing and return `None`.
+fn try_random_node_change(world: &mut World) -> Option<(&'static str, Result<(), String>)> {
+    const MAX_NODES: usize = 8;
+    let n = world.rng.random_range(0..world.nodes().len());
+    let id = world.nodes()[n].clone();
+    match world.rng.random_range(0..120_usize) {
+        0 => {
+            let hold = NodeChange::Hold { drain: false };
+            Some(("hold", world.change_node(&id, hold)))
+        }
+        1 => Some(("unhold", world.change_node(&id, NodeChange::Unhold))),
+        2 => {
+            let leave = NodeChange::Decommission { attested: false };
+            Some(("decommission", world.change_node(&id, leave)))
+        }
+        3 if world.rng.random_bool(0.3) => Some(("destroy", world.destroy_node(&id))),
+        4 if world.rng.random_bool(0.3) && world.nodes().len() < MAX_NODES => {
+            world.join();
+            Some(("join", Ok(())))
+        }
+        5 => {
+            world.reinstall(&id);
+            Some(("reinstall", Ok(())))
+        }
+        _ => None,
+    }
+}
+
 #[test]
 fn operations_end_after_random_changes_of_nodes() {
     let mut accepted = ActionCounts::new();
@@ -850,32 +883,9 @@ fn operations_end_after_random_changes_of_nodes() {
             if world.nodes().is_empty() {
                 world.join();
             }
-            let n = world.rng.random_range(0..world.nodes().len());
-            let id = world.nodes()[n].clone();
-            // Most rounds change no node.
-            let (action, outcome) = match world.rng.random_range(0..120_usize) {
-                0 => (
-                    "hold",
-                    world.change_node(&id, NodeChange::Hold { drain: false }),
-                ),
-                1 => ("unhold", world.change_node(&id, NodeChange::Unhold)),
-                2 => (
-                    "decommission",
-                    world.change_node(&id, NodeChange::Decommission { attested: false }),
-                ),
-                3 if world.rng.random_bool(0.3) => ("destroy", world.destroy_node(&id)),
-                4 if world.rng.random_bool(0.3) && world.nodes().len() < 8 => {
-                    world.join();
-                    ("join", Ok(()))
-                }
-                5 => {
-                    world.reinstall(&id);
-                    ("reinstall", Ok(()))
-                }
-                _ => {
-                    world.run_chaos(1);
-                    continue;
-                }
+            let Some((action, outcome)) = try_random_node_change(&mut world) else {
+                world.run_chaos(1);
+                continue;
             };
             if outcome.is_ok() {
                 *accepted.entry(action).or_default() += 1;
@@ -919,6 +929,9 @@ fn a_node_leaves_with_its_plugins_or_stays_only_between_operations() {
     let mut world = world_with_plugin(3);
     decommission(&mut world, 2);
     world.install("2.0.0");
+
+    // During the upgrade, node 1 may not leave with its plugins, and node 2 may not cancel its
+    // decommission.
     for (n, change) in [(1, NodeChange::LeaveWithPlugins), (2, NodeChange::Stay)] {
         assert_eq!(
             world.change_node(&node(n), change).unwrap_err(),
@@ -927,6 +940,7 @@ fn a_node_leaves_with_its_plugins_or_stays_only_between_operations() {
     }
     world.finish();
 
+    // Afterwards node 1 may leave. Its spec names no plugin, so its agent removes none.
     world
         .change_node(&node(1), NodeChange::LeaveWithPlugins)
         .unwrap();

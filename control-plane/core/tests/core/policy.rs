@@ -188,6 +188,7 @@ fn on_failure_continue_ends_partially_but_fails_if_all_nodes_fail() {
     assert!(world.operation().is_partial());
     assert_eq!(world.count_loaded(), 5);
 
+    // With every node broken, there is nothing to continue with.
     let mut world = start_install(3, 4, policy);
     for n in 0..4 {
         world.break_node(n);
@@ -294,6 +295,7 @@ fn the_policy_decides_what_happens_without_progress() {
 
 #[test]
 fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
+    // An install waits for a frozen node, and ends as partial once a person excuses it.
     let mut world = World::new(7, 5);
     world.freeze(2);
     world.install("1.0.0");
@@ -323,8 +325,25 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     assert!(world.operation().is_partial());
     assert!(world.has_loaded(2));
 
-    // While the plugin is left over on a node, it can be configured through it. Conditions report
-    // such configurations.
+    assert_references_to_leftover_are_reported(&mut world);
+
+    // The node returns, and removes the plugin.
+    world.thaw(2);
+    world.run(100);
+    world.assert_plugin_gone();
+    assert!(
+        world
+            .state
+            .groups
+            .values()
+            .all(|group| group.leftovers.is_empty())
+    );
+    assert!(world.conditions().is_empty(), "{:?}", world.conditions());
+}
+
+/// Configures the removed plugin through node 2, which still has it, and deletes that entity again.
+/// Nodes 0 and 1 scan Kong, and must report the entity only while it exists.
+fn assert_references_to_leftover_are_reported(world: &mut World) {
     let condition = |node: &str, code: &str| (node.to_owned(), code.to_owned());
     let leftover = condition("n2", "LEFT_OVER");
     let references = ["n0", "n1"].map(|scanner| condition(scanner, "REFERENCED_AFTER_REMOVAL"));
@@ -338,18 +357,6 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     world.run_until("free of references", |world| {
         world.conditions() == [leftover.clone()].into()
     });
-
-    world.thaw(2);
-    world.run(100);
-    world.assert_plugin_gone();
-    assert!(
-        world
-            .state
-            .groups
-            .values()
-            .all(|group| group.leftovers.is_empty())
-    );
-    assert!(world.conditions().is_empty(), "{:?}", world.conditions());
 }
 
 #[test]

@@ -7,6 +7,8 @@
 //!
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
+//!
+//! With `world.twice`, every command is proposed twice, and every agent acts twice.
 
 use kctl_core::state::operation::StepKind::{
     Disable, Enable, Preflight, Purge, Restore, Stage, Unstage,

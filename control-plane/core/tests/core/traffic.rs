@@ -6,6 +6,9 @@
 //!
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
+//!
+//! The plugin is `golden`, and the node of the first wave is the *canary*. `set_answers(node, a,
+//! b)` gives the node's clients the answers `a` without the plugin, and `b` with it.
 
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};
@@ -13,20 +16,34 @@ use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::spec::{KongFacts, KongState};
 use kctl_shared::timeline::Counts;
-use kctl_shared::traffic::{LuaError, WATCH_MS, Watch};
+use kctl_shared::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
 
 use crate::world::World;
 
 const NODES: usize = 4;
 const WATCHING: &str = "WATCHING_TRAFFIC";
 
-/// The watch of a plugin with configurations. It is complete at 100 requests, or at [`WATCH_MS`].
-fn watch_with(requests: u64, watched_ms: u64) -> Watch {
+/// The watch of a plugin with configurations, which has seen so many requests in no time. It is
+/// complete at [`WATCH_REQUESTS`].
+fn watch_with_requests(requests: u64) -> Watch {
     Watch {
         configured: true,
         requests: Some(requests),
-        watched_ms: Some(watched_ms),
+        watched_ms: Some(0),
         ..Watch::default()
+    }
+}
+
+/// A watch that is complete because it has seen enough requests.
+fn complete_watch() -> Watch {
+    watch_with_requests(WATCH_REQUESTS)
+}
+
+/// A watch that is complete because its time is up, however few `requests` it has seen.
+fn expired_watch(requests: u64) -> Watch {
+    Watch {
+        watched_ms: Some(WATCH_MS),
+        ..watch_with_requests(requests)
     }
 }
 
@@ -40,7 +57,7 @@ fn watch_with_errors(plugin: &str) -> Watch {
     };
     Watch {
         errors: vec![error],
-        ..watch_with(100, 0)
+        ..complete_watch()
     }
 }
 
@@ -77,7 +94,7 @@ fn install_with_answers(new_answers: Counts, policy: Policy) -> World {
         ..policy
     };
     for n in 0..NODES {
-        world.set_watch(n, watch_with(100, 0));
+        world.set_watch(n, complete_watch());
         world.set_answers(n, successes(10), new_answers);
     }
     world.install("1.0.0");
@@ -110,7 +127,7 @@ fn pass_first_wave(world: &mut World) -> usize {
     assert_eq!(loaded_nodes.len(), 1);
 
     let cursor = world.operation().cursor;
-    world.set_watch(loaded_nodes[0], watch_with(100, 0));
+    world.set_watch(loaded_nodes[0], complete_watch());
     world.run_until("the second watch", |world| {
         world.operation().cursor > cursor && world.is_waiting_for(WATCHING)
     });
@@ -121,19 +138,20 @@ fn pass_first_wave(world: &mut World) -> usize {
 fn a_complete_or_needless_watch_delays_no_wave() {
     // The summary adds up the watches of all four nodes.
     for (watch, expected_summary) in [
-        (watch_with(100, 0), "400 requests, no errors"),
-        (watch_with(1, WATCH_MS), "4 requests, no errors"),
+        (complete_watch(), "400 requests, no errors"),
+        (expired_watch(1), "4 requests, no errors"),
         (
             Watch {
+                // The agent knows that its node is idle.
                 watched_ms: None,
-                ..watch_with(0, 0)
+                ..watch_with_requests(0)
             },
             "no traffic seen",
         ),
         (
             Watch {
                 configured: false,
-                ..watch_with(5, 0)
+                ..watch_with_requests(5)
             },
             "no traffic seen (the plugin has no configurations)",
         ),
@@ -158,7 +176,7 @@ fn only_a_running_admin_api_shows_that_a_plugin_needs_no_watch() {
         let mut world = install_with_watch(
             &Watch {
                 configured: false,
-                ..watch_with(5, 0)
+                ..watch_with_requests(5)
             },
             OnFailure::Rollback,
         );
@@ -195,7 +213,7 @@ fn only_a_running_admin_api_shows_that_a_plugin_needs_no_watch() {
 #[test]
 fn an_error_on_any_one_node_rolls_all_back() {
     for n in 0..NODES {
-        let mut world = install_with_watch(&watch_with(100, 0), OnFailure::Rollback);
+        let mut world = install_with_watch(&complete_watch(), OnFailure::Rollback);
         world.set_watch(n, watch_with_errors("golden"));
         world.finish();
         let error = world.error();
@@ -216,7 +234,7 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
         (OnFailure::Pause, Phase::Paused),
     ] {
         // One request is missing from each watch, so that every wave waits.
-        let mut world = install_with_watch(&watch_with(99, 0), on_failure);
+        let mut world = install_with_watch(&watch_with_requests(WATCH_REQUESTS - 1), on_failure);
         let canary = pass_first_wave(&mut world);
         world.set_watch(canary, watch_with_errors("golden"));
         world.run_until("the stop", |world| world.phase() != Phase::Progressing);
@@ -227,13 +245,15 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
 #[test]
 fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
     for level in [Level::FOUR, Level::FIVE] {
-        let mut world = install_with_watch(&watch_with(99, 0), OnFailure::Pause);
+        let mut world =
+            install_with_watch(&watch_with_requests(WATCH_REQUESTS - 1), OnFailure::Pause);
         world.state.feature_level = level;
         let canary = pass_first_wave(&mut world);
         world.set_watch(canary, watch_with_errors("golden"));
         world.run_until("the pause", |world| world.phase() == Phase::Paused);
 
-        // Level 4 has these facts only inside sentences.
+        // Level 5 stores what was checked and which node failed as fields. Level 4 has these facts
+        // only in the texts of the summary and the note.
         let has_fields = level == Level::FIVE;
         let operation = world.operation();
         let first_wave = operation.steps_of(StepKind::Enable).next().unwrap();
@@ -255,7 +275,7 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
         traffic: TrafficCheck::Enforce,
         ..Policy::default()
     };
-    world.set_watch(0, watch_with(5, 0));
+    world.set_watch(0, watch_with_requests(5));
     world.install("1.0.0");
     world.run_until("the watch", |world| world.is_waiting_for(WATCHING));
     world.freeze(0);
@@ -344,7 +364,7 @@ fn suspected_harm_extends_the_watch_until_a_silent_peer_drops_out() {
         ..Policy::default()
     };
     for n in 0..NODES {
-        world.set_watch(n, watch_with(5, 0));
+        world.set_watch(n, watch_with_requests(5));
         world.set_answers(n, successes(10), successes(10));
     }
     world.install("1.0.0");
@@ -357,7 +377,7 @@ fn suspected_harm_extends_the_watch_until_a_silent_peer_drops_out() {
     world.set_answers(canary, successes(10), server_errors(10));
     world.run(12);
     // The canary's watch is complete, but its errors cannot be compared with that peer yet.
-    world.set_watch(canary, watch_with(100, WATCH_MS));
+    world.set_watch(canary, expired_watch(WATCH_REQUESTS));
 
     let cursor = world.operation().cursor;
     world.run_until("the end of the watch", |world| {

@@ -37,8 +37,7 @@ const MAX_EXACT_POISSON_MEAN: f64 = 30.0;
 struct Service {
     client_errors: f64,
     server_errors: f64,
-    /// The latency.
-    ms: f64,
+    latency_ms: f64,
 }
 
 impl Service {
@@ -47,7 +46,7 @@ impl Service {
         Self {
             client_errors: self.client_errors + (1.0 - self.client_errors) * more.client_errors,
             server_errors: self.server_errors + (1.0 - self.server_errors) * more.server_errors,
-            ms: self.ms + more.ms,
+            latency_ms: self.latency_ms + more.latency_ms,
         }
     }
 }
@@ -66,9 +65,9 @@ fn with_4xx(share: f64) -> Service {
     }
 }
 
-fn with_latency(ms: f64) -> Service {
+fn with_latency(latency_ms: f64) -> Service {
     Service {
-        ms,
+        latency_ms,
         ..Service::default()
     }
 }
@@ -96,6 +95,13 @@ fn poisson(rng: &mut SmallRng, mean: f64) -> u64 {
     }
 }
 
+/// Errors or latency that an upstream or a wave of bots adds on all nodes.
+#[derive(Debug, Default)]
+struct Trouble {
+    effect: Service,
+    during_ms: Range<u64>,
+}
+
 #[derive(Debug, Default)]
 struct Scenario {
     /// Requests a second on each node.
@@ -108,8 +114,7 @@ struct Scenario {
     cold_ms: u64,
     /// For how long after a reload the new workers keep the agent waiting.
     start_ms: u64,
-    /// What an upstream or a wave of bots adds on all nodes, and when.
-    trouble: (Service, Range<u64>),
+    trouble: Trouble,
 }
 
 impl Scenario {
@@ -123,9 +128,9 @@ impl Scenario {
         let usual = Service {
             client_errors: pick(rng, &[0.0, 0.02, 0.33]),
             server_errors: pick(rng, &[0.0, 0.001, 0.02]),
-            ms: pick(rng, &[2.0, 20.0, 200.0]),
+            latency_ms: pick(rng, &[2.0, 20.0, 200.0]),
         };
-        let trouble = match pick(rng, &[0, 1, 2, 3]) {
+        let effect = match pick(rng, &[0, 1, 2, 3]) {
             0 => Service::default(),
             1 => with_5xx(pick(rng, &[0.1, 0.5, 1.0])),
             2 => with_latency(pick(rng, &[300.0, 1_000.0, 3_000.0])),
@@ -138,7 +143,10 @@ impl Scenario {
         // In at least half of the scenarios, the trouble begins around the rollout.
         let earliest = pick(rng, &[0, BASELINE_MS - 3_000]);
         let start = rng.random_range(earliest..BASELINE_MS + 15_000);
-        let trouble = (trouble, start..start + rng.random_range(1_000..30_000));
+        let trouble = Trouble {
+            effect,
+            during_ms: start..start + rng.random_range(1_000..30_000),
+        };
         Self {
             rates,
             usual,
@@ -154,9 +162,8 @@ impl Scenario {
     /// all.
     fn service_at(&self, now: u64, release_age_ms: Option<u64>) -> Service {
         let mut service = self.usual;
-        let (trouble, trouble_time) = &self.trouble;
-        if trouble_time.contains(&now) {
-            service = service.plus(*trouble);
+        if self.trouble.during_ms.contains(&now) {
+            service = service.plus(self.trouble.effect);
         }
         if let Some(age_ms) = release_age_ms {
             service = service.plus(self.release);
@@ -211,7 +218,7 @@ impl Rollout {
         let successes = draw_answers(share_without_5xx * (1.0 - service.client_errors));
 
         // By Little's law, the requests in flight are their rate times their latency.
-        let in_flight = poisson(rng, requests_per_ms * service.ms) + scenario.websockets;
+        let in_flight = poisson(rng, requests_per_ms * service.latency_ms) + scenario.websockets;
         let is_starting = release_age_ms.is_some_and(|age_ms| age_ms <= scenario.start_ms);
         let waited_ms = if is_starting {
             SLICE_MS
@@ -334,33 +341,76 @@ fn fewer_than_one_healthy_rollout_in_a_thousand_is_stopped() {
     assert!((alarms.len() as u64) < HEALTHY_ROLLOUTS / 1_000);
 }
 
+/// A harmful release of a size that the verdict must find.
+struct HarmCase {
+    /// Requests a second on each node.
+    rate: f64,
+    usual: Service,
+    /// What the release adds to the usual errors and latency.
+    release: Service,
+    /// The expected finding.
+    harm: Harm,
+}
+
 #[test]
 fn harm_of_the_documented_size_is_found_99_times_in_100() {
     let flawless = Service::default();
+    let cases = [
+        HarmCase {
+            rate: 2.0,
+            usual: flawless,
+            release: with_5xx(0.6),
+            harm: Harm::ServerErrors,
+        },
+        HarmCase {
+            rate: 20.0,
+            usual: flawless,
+            release: with_5xx(0.1),
+            harm: Harm::ServerErrors,
+        },
+        HarmCase {
+            rate: 200.0,
+            usual: flawless,
+            release: with_5xx(0.04),
+            harm: Harm::ServerErrors,
+        },
+        HarmCase {
+            rate: 20.0,
+            usual: flawless,
+            release: with_4xx(0.15),
+            harm: Harm::Rejections,
+        },
+        HarmCase {
+            rate: 20.0,
+            usual: with_4xx(0.33),
+            release: with_4xx(0.6),
+            harm: Harm::Rejections,
+        },
+        HarmCase {
+            rate: 20.0,
+            usual: with_latency(20.0),
+            release: with_latency(300.0),
+            harm: Harm::Slowness,
+        },
+        HarmCase {
+            rate: 200.0,
+            usual: with_latency(20.0),
+            release: with_latency(100.0),
+            harm: Harm::Slowness,
+        },
+    ];
+
     let mut missed = Vec::new();
-    // Requests a second on each node, the usual service, what the release adds, and the finding.
-    for (rate, usual, release, harm) in [
-        (2.0, flawless, with_5xx(0.6), Harm::ServerErrors),
-        (20.0, flawless, with_5xx(0.1), Harm::ServerErrors),
-        (200.0, flawless, with_5xx(0.04), Harm::ServerErrors),
-        (20.0, flawless, with_4xx(0.15), Harm::Rejections),
-        (20.0, with_4xx(0.33), with_4xx(0.6), Harm::Rejections),
-        (
-            20.0,
-            with_latency(20.0),
-            with_latency(300.0),
-            Harm::Slowness,
-        ),
-        (
-            200.0,
-            with_latency(20.0),
-            with_latency(100.0),
-            Harm::Slowness,
-        ),
-    ] {
+    for HarmCase {
+        rate,
+        usual,
+        release,
+        harm,
+    } in cases
+    {
         let is_found = |seed: &u64| {
             let scenario = Scenario {
-                rates: [rate; 3],
+                rates: [rate; NODES],
                 usual,
                 release,
                 ..Scenario::default()
@@ -401,9 +451,12 @@ fn an_outage_that_is_over_does_not_hide_harm() {
     let outage = with_5xx(1.0);
     for seed in 0..20 {
         let release = with_5xx(0.25);
-        let trouble = (outage, 0..BASELINE_MS / 2);
+        let trouble = Trouble {
+            effect: outage,
+            during_ms: 0..BASELINE_MS / 2,
+        };
         let scenario = Scenario {
-            rates: [20.0; 3],
+            rates: [20.0; NODES],
             release,
             trouble,
             ..Scenario::default()
@@ -417,16 +470,17 @@ fn an_outage_that_is_over_does_not_hide_harm() {
 
 #[test]
 fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
+    let all_slices = usize::MAX;
     // The usual latency, and how many slices of its past the canary has.
-    for (ms, kept_slices) in [
-        (20.0, usize::MAX),
-        (1_000.0, usize::MAX),
-        (8_000.0, usize::MAX),
+    for (latency_ms, kept_slices) in [
+        (20.0, all_slices),
+        (1_000.0, all_slices),
+        (8_000.0, all_slices),
         (20.0, 1),
     ] {
-        let usual = with_latency(ms);
+        let usual = with_latency(latency_ms);
         let scenario = Scenario {
-            rates: [20.0; 3],
+            rates: [20.0; NODES],
             usual,
             ..Scenario::default()
         };
@@ -470,7 +524,7 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
             .find(|finding| finding.harm == Harm::Slowness);
         assert!(
             slowness.is_some_and(Finding::is_clear),
-            "{ms}: {findings:?}"
+            "{latency_ms}: {findings:?}"
         );
     }
 }
@@ -480,9 +534,12 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
     let outage = with_5xx(1.0);
     // A lasting outage begins `lead_ms` before the reload.
     for (seed, lead_ms) in (0..40).zip([500, 1_000, 1_500, 2_500].into_iter().cycle()) {
-        let trouble = (outage, BASELINE_MS - lead_ms..u64::MAX);
+        let trouble = Trouble {
+            effect: outage,
+            during_ms: BASELINE_MS - lead_ms..u64::MAX,
+        };
         let scenario = Scenario {
-            rates: [100.0; 3],
+            rates: [100.0; NODES],
             trouble,
             ..Scenario::default()
         };
@@ -491,12 +548,12 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
             .run_until(|rollout| rollout.now >= BASELINE_MS)
             .unwrap();
 
-        rollout.reloaded_at[0] = Some(BASELINE_MS);
+        rollout.reloaded_at[CANARY] = Some(BASELINE_MS);
         let at = Timestamp(BASELINE_MS);
         while rollout.now < BASELINE_MS + WATCH_MS {
             rollout.tick();
             let findings = judge(Change {
-                node: rollout.history(0),
+                node: rollout.history(CANARY),
                 at,
                 from: at,
                 peers: &[],
@@ -510,7 +567,7 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
 fn cold_caches_on_two_nodes_are_no_finding() {
     let usual = with_latency(2.0);
     let scenario = Scenario {
-        rates: [100.0; 3],
+        rates: [100.0; NODES],
         usual,
         cold_ms: 1_000,
         ..Scenario::default()
@@ -519,13 +576,13 @@ fn cold_caches_on_two_nodes_are_no_finding() {
     while rollout.now < BASELINE_MS {
         rollout.tick();
     }
-    rollout.reloaded_at = [Some(BASELINE_MS); 3];
+    rollout.reloaded_at = [Some(BASELINE_MS); NODES];
     while rollout.now < BASELINE_MS + 1_000 {
         rollout.tick();
     }
 
     // Alone, a cold node looks slow. A peer that is just as cold explains that.
-    let node = rollout.history(0);
+    let node = rollout.history(CANARY);
     let other = rollout.history(1);
     let at = Timestamp(BASELINE_MS);
     let alone = Change {

@@ -59,7 +59,7 @@ pub struct Answers {
     pub with_plugin: Counts,
 }
 
-/// What becomes of deleted entities, by their ids.
+/// The ids of the entities whose copies are saved, and of those that cannot be re-created.
 #[derive(Default)]
 pub struct Vault {
     saved: BTreeSet<String>,
@@ -105,6 +105,8 @@ impl Agent {
         }
     }
 
+    /// Makes one pass over Kong's entities: deletes, saves or re-creates them as the task says, and
+    /// reports a scan.
     fn work_on_entities(
         &mut self,
         task: &EntityTask,
@@ -158,6 +160,7 @@ impl Agent {
             return;
         }
         if self.lost {
+            // A plugin that was unloaded by hand stays unloaded until the spec has another grant.
             let lost_under = *self.lost_under.get_or_insert(spec.grant);
             if lost_under == spec.grant {
                 return;

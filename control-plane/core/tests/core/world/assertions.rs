@@ -128,6 +128,7 @@ impl World {
         let seed = self.seed;
         let old = &before.audit;
         let new = &self.state.audit;
+        // Compare the two states without their clocks and audit logs.
         let without_bookkeeping = ClusterState {
             clock: before.clock,
             audit: old.clone(),
@@ -158,6 +159,7 @@ impl World {
         let changed_nodes = self
             .operation()
             .dispatched_nodes(&[StepKind::Disable, StepKind::Enable]);
+        // An agent is taken out of `self.agents` while it acts, so add it here.
         for (other, other_agent) in self.agents.iter().chain([(node, agent)]) {
             let needs_plugin = changed_nodes.contains(other)
                 && !excused.contains_key(other)

@@ -474,7 +474,7 @@ impl<'a> PlanningRound<'a> {
             .acting_nodes()
             .filter(|node| rescue::is_using_slot(self, node))
             .count();
-        // Nodes that no longer use a slot do not count against the group's limit either.
+        // On the way back to a former release, a stuck node counts against neither limit.
         let stuck_nodes = reloading
             .iter()
             .filter(|node| !rescue::is_using_slot(self, node))

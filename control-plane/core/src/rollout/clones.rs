@@ -1,9 +1,9 @@
 //! Stops an operation at *clones*: two machines that run under one node id. The report of one says
 //! nothing about the other, so no barrier accepts it.
 //!
-//! Clones share the installation. The leader finds one when a second process of a connected agent
-//! asks for a session (`Inventory::check_clone`). That is soft state: a new leader finds the clone
-//! again within seconds.
+//! Clones have copies of the same agent state. The leader finds one when a second process of a
+//! connected agent asks for a session (`Inventory::check_clone`). It keeps that only in memory,
+//! because a new leader finds the clone again within seconds.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -57,7 +57,7 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
         let Some(outage) = check_outage(round.fleet, node, round.now) else {
             continue;
         };
-        // A retry gets a whole deadline.
+        // Count from the dispatch at the earliest, so that a retried node gets the whole deadline.
         let waiting_since = outage.since.max(entry.dispatched_at.unwrap_or_default());
         if round.now.since(waiting_since) > deadline_ms {
             failures.insert(node.clone(), deadline_failure(&outage, deadline_ms));

@@ -38,16 +38,20 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
         .map(|operation| &operation.group)
         .collect();
 
-    let mut affected_nodes = state
-        .nodes
-        .iter()
-        .filter(|(_, other)| is_on_same_database(record, other));
-    affected_nodes.all(|(id, other)| {
-        !changing_groups.contains(&&other.group)
-            && releases_with_migrations.iter().all(|(plugin, digest)| {
-                has_no_other_release(state, fleet, now, id, other, plugin, digest)
-            })
-    })
+    for (id, other) in &state.nodes {
+        if !is_on_same_database(record, other) {
+            continue;
+        }
+        if changing_groups.contains(&&other.group) {
+            return false;
+        }
+        for (plugin, digest) in &releases_with_migrations {
+            if !has_no_other_release(state, fleet, now, id, other, plugin, digest) {
+                return false;
+            }
+        }
+    }
+    true
 }
 
 /// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet
@@ -94,7 +98,9 @@ fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
     })
 }
 
-/// Whether the node has loaded `wanted`, and no worker may run another release than `digest`.
+/// Whether the node has loaded exactly `wanted`, which is `None` if it should not have the plugin.
+/// It must also have no unmanaged copy that differs from `digest`, and no old workers, which may
+/// still run a former release.
 fn is_running_only(
     status: &NodeStatus,
     plugin: &PluginName,

@@ -82,15 +82,16 @@ pub(crate) fn join_nodes<'a, I: Iterator<Item = (&'a NodeId, &'a NodeStep)>>(
     })
 }
 
-/// Advances `rest` to `node`, and returns its value. It never goes back, so ask for nodes in order.
+/// Advances the iterator to `node`, and returns its value. It never goes back, so ask for nodes in
+/// order.
 fn seek<'a, V>(
-    rest: &mut Peekable<btree_map::Iter<'a, NodeId, V>>,
+    sorted_entries: &mut Peekable<btree_map::Iter<'a, NodeId, V>>,
     node: &NodeId,
 ) -> Option<&'a V> {
     loop {
-        let (id, value) = *rest.peek()?;
+        let (id, value) = *sorted_entries.peek()?;
         match id.cmp(node) {
-            Ordering::Less => drop(rest.next()),
+            Ordering::Less => drop(sorted_entries.next()),
             Ordering::Equal => return Some(value),
             Ordering::Greater => return None,
         }

@@ -20,11 +20,7 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
         return None;
     }
     if let Some(reaction) = operation.reaction_to_failures(step) {
-        // Prefer any cause to a missed deadline: a node may miss it before it knows that the
-        // database is why.
-        let (node, failure) = step
-            .failed_nodes()
-            .min_by_key(|(_, failure)| failure.code == Code::NODE_DEADLINE)?;
+        let (node, failure) = choose_failure_to_report(step)?;
         return Some(pause_or_roll_back(
             round,
             reaction,
@@ -48,6 +44,14 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
         .map(|node| (node.clone(), Verdict::Failed(stall.clone())))
         .collect();
     settle_command(round.state, operation, verdicts)
+}
+
+/// Chooses the first failure that is not a missed deadline, or else the first of all. A node may
+/// miss its deadline before it learns the real cause, such as an outage of the database.
+fn choose_failure_to_report(step: &Step) -> Option<(&NodeId, &Failure)> {
+    step.failed_nodes()
+        .find(|(_, failure)| failure.code != Code::NODE_DEADLINE)
+        .or_else(|| step.failed_nodes().next())
 }
 
 /// Stops the operation for a failure of `failed_node`, or of no single node.
@@ -86,7 +90,8 @@ fn find_stall(round: &PlanningRound<'_>, step: &Step) -> Option<Failure> {
     let since = operation
         .last_progress_at()
         .max(round.fleet.leader_since.plus_ms(GRACE_MS));
-    if deadline_ms == 0 || round.now.since(since) <= deadline_ms {
+    let has_deadline = deadline_ms > 0;
+    if !has_deadline || round.now.since(since) <= deadline_ms {
         return None;
     }
 

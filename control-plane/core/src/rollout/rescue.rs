@@ -102,13 +102,24 @@ pub(super) fn is_using_slot(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     if !round.operation.purpose().goes_back() {
         return true;
     }
-    let is_stuck = |plugin: &PluginStatus| plugin.waiting.is_some() || plugin.failure.is_some();
-    match round.fleet.status(node) {
-        // A drained node is out of service, and the limits are what keeps the others in service.
-        Some(status) if status.drained && !round.state.is_held(node) => true,
-        Some(status) if status.plugins.values().any(is_stuck) => false,
-        _ => !round.state.is_held(node) && !is_unreachable(round, node),
+    if round.state.is_held(node) {
+        return false;
     }
+    if let Some(status) = round.fleet.status(node) {
+        // A node that is out of its load balancer counts even if it is stuck, because the limits
+        // must keep the other nodes in service.
+        if status.drained {
+            return true;
+        }
+        if status.plugins.values().any(is_stuck) {
+            return false;
+        }
+    }
+
+    fn is_stuck(plugin: &PluginStatus) -> bool {
+        plugin.waiting.is_some() || plugin.failure.is_some()
+    }
+    !is_unreachable(round, node)
 }
 
 fn is_unreachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {

@@ -161,6 +161,7 @@ pub fn is_within(state: &ClusterState, command: &Command, group: &GroupName) -> 
 }
 
 fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupName) -> bool {
+    // A record about a node may name no group. Then the node's own group decides.
     if subject.group.is_empty() {
         return state
             .nodes_of(group)
@@ -363,19 +364,11 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             from,
             summary,
             ..
-        } => {
-            // Members below level 4 write no colon, and the hash covers this text.
-            let colon = if level < Level::FOUR || summary.is_empty() {
-                ""
-            } else {
-                ":"
-            };
-            AuditDraft::new(
-                "operation.advance",
-                operation_subject(operation),
-                format!("step {from} is over{colon} {summary}"),
-            )
-        }
+        } => AuditDraft::new(
+            "operation.advance",
+            operation_subject(operation),
+            describe_advance(*from, summary, level),
+        ),
         Command::Reroute {
             operation,
             from,
@@ -601,6 +594,15 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             format!("from epoch {epoch}"),
         )
         .with_reason(reason),
+    }
+}
+
+fn describe_advance(step: usize, summary: &str, level: Level) -> String {
+    // Members below level 4 write no colon, and the hash covers this text.
+    if level < Level::FOUR || summary.is_empty() {
+        format!("step {step} is over {summary}")
+    } else {
+        format!("step {step} is over: {summary}")
     }
 }
 

@@ -33,6 +33,7 @@ pub fn required_scan(state: &ClusterState, operation: &Operation, from: usize) -
         return None;
     }
 
+    // A scan is required even while there is no applier. The default grant stands in until then.
     let applier_grant = operation.applier.as_ref().map(|applier| applier.grant);
     Some(applier_grant.unwrap_or_default())
 }

@@ -64,6 +64,7 @@ pub fn restore_from_backup(
         configs.heal = false;
         configs.applier = None;
         if let Some(newest) = configs.revisions.last_mut() {
+            // Mark the revision as applied, so that no agent writes it.
             newest.applied.get_or_insert_default();
         }
     }

@@ -64,7 +64,8 @@ impl ViewSources<'_> {
             return view;
         }
 
-        // For a live node this changes all the time and tells nothing.
+        // Show the last sign of life only for a silent node. That of a live one changes all the
+        // time.
         if !matches!(liveness, Liveness::Live | Liveness::Unknown) {
             view.last_seen = Some(self.fleet.last_seen(id).to_proto());
         }
@@ -168,8 +169,9 @@ impl ViewSources<'_> {
         if !is_installed {
             return true;
         }
-        // The report may be older than the install or adoption, so only the agent's explicit
-        // refusal counts.
+        // The cluster has the plugin on this node, and the report may just be older than that
+        // install. So the plugin is unmanaged only if the agent says explicitly that it is not
+        // kctl's.
         self.fleet
             .status(id)
             .and_then(|status| status.plugins.get(name)?.failure.as_ref())

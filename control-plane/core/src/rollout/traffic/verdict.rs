@@ -148,7 +148,7 @@ pub fn has_success_rate_risen(node: History<'_>, at: Timestamp) -> bool {
     let just_before = measure_just_before(node, at);
     let since = node.since(at);
 
-    // A recovery that preceded the change is not its merit.
+    // If the node had already recovered before the change, compare only with its last seconds.
     let had_recovered = shares::is_more_successful(just_before, baseline);
     shares::is_more_successful(since, just_before)
         || (!had_recovered && shares::is_more_successful(since, baseline))
@@ -156,38 +156,42 @@ pub fn has_success_rate_risen(node: History<'_>, at: Timestamp) -> bool {
 
 /// Sums up the minute before `at`, from its first request on.
 ///
-/// The walk goes back in time. Once it has enough requests, it also stops at an earlier reload, and
-/// at trouble that is over: in the baseline, that trouble would hide harm of its own size.
+/// The loop adds the timeline's slices from the newest to the oldest. Once it has enough requests,
+/// it stops early at a reload, or at a period of errors (*trouble*) from which the node had
+/// recovered. Such errors would raise the baseline, and so hide a change that causes as many.
 pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
-    let mut total = Counts::default();
-    // Unlike `total`, this lacks the idle time before the first request, which would lower rates.
+    let mut newer_slices = Counts::default();
+    // Unlike `newer_slices`, this lacks the idle time before the first request, which would lower
+    // rates.
     let mut baseline = Counts::default();
     // How long the node had been free of trouble at `at`. It is set at the newest troubled slice.
     let mut recovered_ms = None;
 
     for (_, slice) in node.up_to(at).spans() {
-        // A slice is troubled if the time after it, summed up in `total`, went clearly better.
-        let is_trouble = total.requests >= SUFFICIENT_BASELINE_REQUESTS
-            && shares::is_more_successful(total, slice.counts);
+        // A slice is troubled if the time after it, summed up in `newer_slices`, went clearly
+        // better.
+        let is_trouble = newer_slices.requests >= SUFFICIENT_BASELINE_REQUESTS
+            && shares::is_more_successful(newer_slices, slice.counts);
         if is_trouble {
-            let trouble_free_ms = *recovered_ms.get_or_insert(total.ms);
+            let trouble_free_ms = *recovered_ms.get_or_insert(newer_slices.ms);
             if trouble_free_ms >= RECOVERY_MS {
                 break;
             }
         }
 
         // No request is counted during an outage of the database, so the minute reaches across it.
-        total += Counts {
+        newer_slices += Counts {
             ms: slice.counts.ms.saturating_sub(slice.counts.outage_ms),
             outage_ms: 0,
             ..slice.counts
         };
         if slice.counts.requests + slice.counts.crashes > 0 {
-            baseline = total;
+            baseline = newer_slices;
         }
 
-        let ends_at_reload = slice.is_reload && total.requests >= SUFFICIENT_BASELINE_REQUESTS;
-        if total.ms >= BASELINE_MS || ends_at_reload {
+        let ends_at_reload =
+            slice.is_reload && newer_slices.requests >= SUFFICIENT_BASELINE_REQUESTS;
+        if newer_slices.ms >= BASELINE_MS || ends_at_reload {
             break;
         }
     }

@@ -29,12 +29,12 @@ impl Step {
         nodes: impl IntoIterator<Item = (NodeId, T)>,
         edit: impl Fn(&mut NodeStep, T),
     ) {
-        let mut last: Option<CachedEdit<T>> = None;
+        let mut last_edit: Option<CachedEdit<T>> = None;
         for (node, change) in nodes {
             let Some(entry) = self.nodes.get_mut(&node) else {
                 continue;
             };
-            match &last {
+            match &last_edit {
                 Some(cached) if Arc::ptr_eq(&cached.before, entry) && cached.change == change => {
                     *entry = cached.after.clone();
                 }
@@ -42,7 +42,7 @@ impl Step {
                     // This clone makes `make_mut` copy the entry, so `before` stays unchanged.
                     let before = entry.clone();
                     edit(Arc::make_mut(entry), change.clone());
-                    last = Some(CachedEdit {
+                    last_edit = Some(CachedEdit {
                         before,
                         change,
                         after: entry.clone(),
@@ -55,21 +55,21 @@ impl Step {
     /// Shares memory: node names with those in `names`, and equal entries of neighbouring nodes
     /// with each other.
     pub fn share<V>(&mut self, names: &BTreeMap<NodeId, V>) {
-        let mut last: Option<Arc<NodeStep>> = None;
-        let shared = std::mem::take(&mut self.nodes)
-            .into_iter()
-            .map(|(node, entry)| {
-                let entry = match last.take() {
-                    Some(previous) if previous == entry => previous,
-                    _ => entry,
-                };
-                last = Some(entry.clone());
-                let node = names
-                    .get_key_value(&node)
-                    .map_or(node, |(known, _)| known.clone());
-                (node, entry)
-            });
-        self.nodes = shared.collect();
+        let mut shared_entries = Vec::with_capacity(self.nodes.len());
+        let mut previous_entry: Option<Arc<NodeStep>> = None;
+        for (mut node, mut entry) in std::mem::take(&mut self.nodes) {
+            if let Some((shared_name, _)) = names.get_key_value(&node) {
+                node = shared_name.clone();
+            }
+            if let Some(previous) = previous_entry.take()
+                && previous == entry
+            {
+                entry = previous;
+            }
+            previous_entry = Some(entry.clone());
+            shared_entries.push((node, entry));
+        }
+        self.nodes = shared_entries.into_iter().collect();
     }
 }
 

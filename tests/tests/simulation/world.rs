@@ -84,8 +84,8 @@ impl Node {
         self.session.is_some_and(|session| session.id == id)
     }
 
-    /// Installs the plugins of `spec` before Kong starts, like the product's boot gate (`sync
-    /// --once`). Does nothing while the agent is in the middle of a change.
+    /// Installs the plugins of `spec` before Kong starts, like the product's `sync --once`. Does
+    /// nothing while the agent is in the middle of a change.
     pub fn pass_boot_gate(&mut self, spec: &NodeSpec) {
         let Some(process) = self
             .agent

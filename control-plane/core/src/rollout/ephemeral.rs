@@ -84,35 +84,6 @@ pub fn decide_arrival(
                 format!("the former agent of node {node} may work until its lease expires");
             return Arrival::Early(Fault::new(Code::NODE_ID_IN_USE, message));
         }
-
-        /// Whether the agent that has the name may still hold the lease for a task in Kong's
-        /// database.
-        fn may_still_write_to_kong(
-            state: &ClusterState,
-            fleet: &Fleet,
-            now: Timestamp,
-            node: &NodeId,
-        ) -> bool {
-            // The former leader may have renewed the lease just before this one took over.
-            let inherited_lease_end = fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS);
-            let lease_end = fleet.busy_until(node).max(inherited_lease_end);
-            is_applier(state, node) && now < lease_end
-        }
-
-        /// Whether an agent that connects again can go on with the existing record of its ephemeral
-        /// node.
-        ///
-        /// It needs a new record if operations have gone on without the silent node. The same holds
-        /// if it has unwanted plugins, for example because its Kong started with the spec of a
-        /// lagging member.
-        fn can_keep_record(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent) -> bool {
-            let Some(record) = state.nodes.get(node) else {
-                return false;
-            };
-            record.ephemeral.is_some()
-                && record.silent_since().is_none()
-                && find_unwanted_plugins(state, node, &agent.group, &agent.plugins).is_empty()
-        }
     } else if can_keep_record(state, node, &agent) {
         return Arrival::Known;
     }
@@ -127,6 +98,35 @@ pub fn decide_arrival(
         node: node.clone(),
         change,
     }))
+}
+
+/// Whether the agent that has the name may still hold the lease for a task in Kong's
+/// database.
+fn may_still_write_to_kong(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    node: &NodeId,
+) -> bool {
+    // The former leader may have renewed the lease just before this one took over.
+    let inherited_lease_end = fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS);
+    let lease_end = fleet.busy_until(node).max(inherited_lease_end);
+    is_applier(state, node) && now < lease_end
+}
+
+/// Whether an agent that connects again can go on with the existing record of its ephemeral
+/// node.
+///
+/// It needs a new record if operations have gone on without the silent node. The same holds
+/// if it has unwanted plugins, for example because its Kong started with the spec of a
+/// lagging member.
+fn can_keep_record(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent) -> bool {
+    let Some(record) = state.nodes.get(node) else {
+        return false;
+    };
+    record.ephemeral.is_some()
+        && record.silent_since().is_none()
+        && find_unwanted_plugins(state, node, &agent.group, &agent.plugins).is_empty()
 }
 
 /// Whether the node is the one that changes plugin configurations in Kong, for an operation or for

@@ -115,11 +115,11 @@ pub(super) fn is_using_slot(round: &PlanningRound<'_>, node: &NodeId) -> bool {
             return false;
         }
     }
-
-    fn is_stuck(plugin: &PluginStatus) -> bool {
-        plugin.waiting.is_some() || plugin.failure.is_some()
-    }
     !is_unreachable(round, node)
+}
+
+fn is_stuck(plugin: &PluginStatus) -> bool {
+    plugin.waiting.is_some() || plugin.failure.is_some()
 }
 
 fn is_unreachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {

@@ -184,12 +184,6 @@ pub(super) fn register_release(
         new_signatures.retain(|signature| has_room_for_signature(state, &release, signature));
     }
 
-    fn evict_excess_signatures(release: &mut Release) {
-        while release.signatures.len() > signature::MAX_KEYS_OR_SIGNATURES {
-            release.signatures.pop_first();
-        }
-    }
-
     // If the same files were registered before, even under another version, that record stays.
     let stored = state.releases.entry(release.digest).or_insert(Release {
         registered_at: at.proposed_at,
@@ -205,6 +199,12 @@ pub(super) fn register_release(
         state.generation = at.index;
     }
     Ok(vec![event])
+}
+
+fn evict_excess_signatures(release: &mut Release) {
+    while release.signatures.len() > signature::MAX_KEYS_OR_SIGNATURES {
+        release.signatures.pop_first();
+    }
 }
 
 /// Whether the release takes one more signature.

@@ -94,7 +94,8 @@ pub(super) fn record_arrival(state: &mut ClusterState, node: &NodeId) {
 /// Refills the current step of each install that has lost all nodes of that step. `apply` calls
 /// this after every command, because many commands can empty a step or make an empty one current.
 ///
-/// Removals are not refilled, because the order of their waves must not change.
+/// Removals are not refilled. Their final scan for plugin configurations relies on the order of the
+/// waves, and that scan needs a live node anyway.
 pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
     let plugins = state
         .groups

@@ -7,8 +7,8 @@
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 //!
-//! The plugin is `golden`, and the node of the first wave is the *canary*. `set_answers(node, a,
-//! b)` gives the node's clients the answers `a` without the plugin, and `b` with it.
+//! The plugin is `golden`, and the node of the first wave is the *canary*.
+//! `set_answers(node, a, b)` gives clients the answers `a` without the plugin, and `b` with it.
 
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};

@@ -10,8 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::codes::Code;
 use crate::fault::Fault;
 
-/// Plugins that come with open-source Kong, each with the first version that has it. This is for
-/// work without a node: an agent asks its own Kong.
+/// Plugins that come with open-source Kong, each with the first version that has it. Versions are
+/// (major, minor). Code that has no node to ask uses this list; an agent asks its own Kong.
 pub const BUNDLED: &[(&str, (u16, u16))] = &[
     ("acl", (0, 0)),
     ("acme", (2, 0)),

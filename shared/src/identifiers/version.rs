@@ -54,39 +54,33 @@ impl<'a> ParsedVersion<'a> {
         if version.starts_with("0.0.0-") {
             return None;
         }
-        let version = version.split('+').next()?;
-        let (core, rest) = version
-            .split_once('-')
-            .map_or((version, None), |(core, rest)| (core, Some(rest)));
-        let numbers = core
+        // The form is NUMBERS[-PRERELEASE][-REVISION][+BUILD]. The build does not affect the order.
+        let without_build = version.split('+').next()?;
+        let (without_revision, revision) = split_revision(without_build);
+        let (numbers, prerelease) = match without_revision.split_once('-') {
+            Some((numbers, prerelease)) => (numbers, Some(prerelease)),
+            None => (without_revision, None),
+        };
+        let numbers = numbers
             .split('.')
             .map(|part| part.parse().ok())
             .collect::<Option<Vec<u64>>>()?;
-        let Some(rest) = rest else {
-            return Some(Self {
-                numbers,
-                prerelease: None,
-                revision: 0,
-            });
-        };
-
-        // The part after the last `-` is a revision only if it is a number.
-        let (prerelease, last) = rest
-            .rsplit_once('-')
-            .map_or((None, rest), |(prerelease, last)| (Some(prerelease), last));
-        Some(match last.parse() {
-            Ok(revision) => Self {
-                numbers,
-                prerelease,
-                revision,
-            },
-            Err(_) => Self {
-                numbers,
-                prerelease: Some(rest),
-                revision: 0,
-            },
+        Some(Self {
+            numbers,
+            prerelease,
+            revision,
         })
     }
+}
+
+/// Splits off the LuaRocks revision, a number after the last `-`. Without one, the revision is 0.
+fn split_revision(version: &str) -> (&str, u64) {
+    if let Some((before, suffix)) = version.rsplit_once('-')
+        && let Ok(revision) = suffix.parse()
+    {
+        return (before, revision);
+    }
+    (version, 0)
 }
 
 /// Compares pre-release parts like SemVer: identifier by identifier, numbers before words, fewer

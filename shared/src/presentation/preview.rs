@@ -141,7 +141,7 @@ fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
     lines
 }
 
-/// "kong-1: /etc/kong/kong.yml (route r-7)".
+/// Says where a configuration is declared, as in "kong-1: /etc/kong/kong.yml (route r-7)".
 fn describe_declaration(entity: &EntityView) -> String {
     let what = if entity.attached_to.is_empty() {
         "global".to_owned()
@@ -151,7 +151,7 @@ fn describe_declaration(entity: &EntityView) -> String {
     format!("{}: {} ({what})", entity.node, entity.declared_in)
 }
 
-/// "is used by 2 routes and 1 service: route r-7, …."
+/// Says what uses the plugin, as in "is used by 2 routes and 1 service: route r-7, …."
 fn describe_uses(preview: &RemovePreview) -> String {
     if let Some(why) = &preview.unknown {
         return format!(
@@ -174,12 +174,15 @@ fn describe_uses(preview: &RemovePreview) -> String {
     let total = preview.references as usize;
     let global = count_global(&preview.entities).min(total);
     let more = total - named.len() - global;
-    let names = match (named.is_empty(), more) {
-        (true, _) => ".".to_owned(),
-        (false, 0) => format!(": {}.", named.join(", ")),
-        (false, more) => format!(": {} and {more} more.", named.join(", ")),
-    };
-    format!("is used by {}{names}", describe_scopes(preview))
+
+    let mut sentence = format!("is used by {}", describe_scopes(preview));
+    if !named.is_empty() {
+        sentence += &format!(": {}", named.join(", "));
+        if more > 0 {
+            sentence += &format!(" and {more} more");
+        }
+    }
+    sentence + "."
 }
 
 fn count_global(entities: &[EntityView]) -> usize {
@@ -189,7 +192,7 @@ fn count_global(entities: &[EntityView]) -> usize {
         .count()
 }
 
-/// "2 routes lose".
+/// Says what loses the plugin, as in "2 routes lose".
 fn describe_loss(preview: &RemovePreview) -> String {
     let lose = if preview.references == 1 && count_global(&preview.entities) == 0 {
         "loses"
@@ -199,7 +202,8 @@ fn describe_loss(preview: &RemovePreview) -> String {
     format!("{} {lose}", describe_scopes(preview))
 }
 
-/// "2 routes and 1 service"; only the number of configurations if not all are listed.
+/// Counts the uses by scope, as in "2 routes and 1 service". If the preview does not list all uses,
+/// gives only their total.
 fn describe_scopes(preview: &RemovePreview) -> String {
     if preview.references as usize > preview.entities.len() {
         return plural::count(preview.references, "configuration");

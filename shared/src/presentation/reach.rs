@@ -1,7 +1,8 @@
 //! Counts the nodes on which a plugin runs right now.
 //!
-//! The cluster's status counts what each node last proved. A node's Kong or agent may have stopped
-//! since, so [`Reach`] moves such nodes from `running` to `down` or `unknown`.
+//! The cluster's status counts a node once its agent has verified (*proved*) that Kong loaded the
+//! plugin. That Kong or agent may have stopped since. [`Reach`] corrects the count for display: it
+//! moves such nodes from `running` to `down` or `unknown`.
 
 use crate::node_state::NodeState;
 use crate::proto::v1::{NodePluginView, NodeView, PluginView};
@@ -49,7 +50,7 @@ pub struct Reach<'a> {
 }
 
 impl<'a> Reach<'a> {
-    /// In the order of `plugins`.
+    /// Counts the nodes of each plugin, in the order of `plugins`.
     pub fn all(plugins: &'a [PluginView], nodes: &[NodeView]) -> Vec<Self> {
         let down_or_unknown: Vec<_> = nodes
             .iter()
@@ -103,10 +104,12 @@ impl<'a> Reach<'a> {
 
     /// The plugin's stage, unless one of its nodes is down or does not report.
     pub fn stage(&self) -> &'a str {
-        match self {
-            Self { down: 1.., .. } => "degraded",
-            Self { unknown: 1.., .. } if !self.is_missing_somewhere() => "unknown",
-            _ => &self.plugin.stage,
+        if self.down > 0 {
+            "degraded"
+        } else if self.unknown > 0 && !self.is_missing_somewhere() {
+            "unknown"
+        } else {
+            &self.plugin.stage
         }
     }
 

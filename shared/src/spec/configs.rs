@@ -2,6 +2,9 @@
 //!
 //! The leader gives one node of a group a [`ConfigTask`] for a *revision*, a numbered version of
 //! the group's configurations. That node's agent answers with a [`ConfigReport`].
+//!
+//! *Drift* is a change to these configurations that was made in Kong without kctl. To *heal* drift
+//! is to write kctl's version again. A [`Grant`] identifies one assignment of the task.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +17,9 @@ use crate::spec::{Failure, Grant, LatePlane};
 use crate::time::Timestamp;
 use crate::word_enum;
 
-/// Work on the configurations that kctl manages in a group, done by one node under the lease:
-/// compare them with Kong's, write the differences if `write` is set, and keep comparing.
+/// Tells an agent to compare the group's configurations with Kong's, to write the differences if
+/// `write` is set, and to keep comparing. The agent works only while its lease from the leader
+/// lasts, so that another node can safely take the task over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigTask {
     pub grant: Grant,

@@ -3,8 +3,9 @@
 //! The agent recomputes [`NodeSpec::hash`] and rejects a spec whose hash differs. So a new field
 //! must stay out of the hash, or [`NodeSpec::at_level`] must remove it for older agents.
 //!
-//! A [`Grant`] is the position of the log entry that allowed the node to act. It is part of the
-//! hash, so a field that changes only together with a grant need not be.
+//! A [`Grant`] is the position of the log entry that allowed the node to act. Grants are hashed,
+//! so a new grant makes the leader send the spec again. A field that changes only together with a
+//! grant therefore reaches the agent even if it is not hashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,20 +46,20 @@ pub struct NodeSpec {
     pub secrets: SecretFields,
     #[serde(default, skip_serializing_if = "SignaturePolicy::is_empty")]
     pub signed: SignaturePolicy,
-    /// Plugins to watch on traffic, with their probes. This changes only with a grant, so the hash
-    /// can leave it out, and agents that cannot watch accept the spec.
+    /// The plugins whose effect on traffic the agent must watch, each with its test requests.
+    /// Not hashed; it changes only with a grant.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub watch: BTreeMap<PluginName, Vec<Probe>>,
-    /// The node leaves the cluster with its plugins: the boot gate changes nothing any more. The
-    /// hash leaves it out too.
+    /// The node leaves the cluster and keeps its plugins. kctl then no longer corrects them before
+    /// Kong starts. Not hashed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub released: bool,
-    /// The plugins whose grant is for more than an ordinary change. The hash leaves it out, like
-    /// `watch`.
+    /// Why each plugin changes, unless it is an ordinary change. The purpose decides which limits
+    /// apply. Not hashed; it changes only with a grant.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub purposes: BTreeMap<PluginName, Purpose>,
-    /// Plugins whose operations wait only for their configurations. A plugin is added only with a
-    /// new grant for `configs`, so the hash leaves this out too.
+    /// Plugins whose operations wait only for their configurations. Not hashed; a plugin is added
+    /// only with a new grant for `configs`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub finishing: Finishing,
 }
@@ -194,15 +195,16 @@ impl NodeSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginSpec {
     pub grant: Grant,
-    /// The operation behind the grant; empty at rest.
+    /// The operation behind the grant; empty if no operation is changing the plugin.
     pub operation: OperationId,
-    /// Must be listed in `plugins` and proven loaded; `None`: must not be listed.
+    /// The release that Kong must load. With `None`, the `plugins` directive of kong.conf must not
+    /// list the plugin.
     pub enabled: Option<ReleaseRef>,
     /// Files that must be on the node. Always includes `enabled`. Other releases of this plugin are
     /// deleted as soon as neither the directive nor a living worker needs them.
     pub staged: BTreeSet<ReleaseRef>,
-    /// Prove in a scratch Kong that the node's list loads with this release in it; nothing running
-    /// is touched.
+    /// A release to test together with the node's other plugins. The test uses a second, temporary
+    /// (*scratch*) Kong, and does not touch the running one.
     pub preflight: Option<ReleaseRef>,
     /// Start a scratch Kong for the preflight even if the list loads without an error.
     #[serde(default)]

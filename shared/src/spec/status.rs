@@ -2,6 +2,10 @@
 //!
 //! Each part names the [`Grant`] that it answers, which is the position of the log entry that
 //! allowed the work. So the leader can ignore stale reports.
+//!
+//! The *spec* is the node's desired state. A release is *proven* once the agent has checked that
+//! Kong's workers run it. A *preflight* tests a release before the running Kong gets it, for
+//! example in a temporary *scratch* Kong. An *entity* is a plugin configuration in Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +31,7 @@ pub struct NodeStatus {
     /// Hash of the spec that this status answers; empty before the first one.
     pub spec_hash: String,
     pub kong: KongFacts,
-    /// Shared: thousands of nodes report the same.
+    /// In an `Arc`, so that the leader stores equal reports of thousands of nodes only once.
     pub plugins: Arc<BTreeMap<PluginName, PluginStatus>>,
     pub task: Option<EntityReport>,
     /// Things a person should know, as (code, sentence).
@@ -45,7 +49,8 @@ pub struct NodeStatus {
     /// `None` from agents of older versions.
     #[serde(default)]
     pub traffic: Option<TrafficReport>,
-    /// Known only in the agent. It sends this once, with a heartbeat, and not with every status.
+    /// The Lua libraries that come with Kong. Set only inside the agent, which sends them once with
+    /// a heartbeat instead of with every status.
     #[serde(skip)]
     pub shipped: Arc<KongLibraries>,
 }
@@ -107,7 +112,7 @@ impl PreflightCheck {
 /// The proven state of one managed plugin on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginStatus {
-    /// The grant that this status answers. Barriers ignore a status for another grant.
+    /// The grant that this status answers. The leader ignores a status for another grant.
     pub grant: Grant,
     pub stage: Stage,
     /// The release that is proven loaded.

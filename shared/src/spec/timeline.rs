@@ -1,4 +1,5 @@
-//! A node's request and error counts over time. Every verdict on traffic is based on them.
+//! A node's request and error counts over time. The leader reads them to decide whether a change
+//! harms clients, by comparing them with the *baseline*, the traffic before the change.
 //!
 //! The agent appends samples to a [`Timeline`], a sequence of [`Slice`]s without gaps. Slices are
 //! merged as they age, so a day fits in a few kilobytes. The last seconds keep their full
@@ -20,10 +21,10 @@ pub const SLICE_MS: u64 = 500;
 const AGE_PER_LENGTH: u64 = 3;
 /// Most slices of a timeline.
 pub const MAX_SLICES: usize = 64;
-/// So many of the latest reloads keep their exact time.
+/// The number of recent reloads across which slices are never merged, so their times stay exact.
 const EXACT_RELOADS: usize = 6;
-/// The last part of a node's baseline, in milliseconds before a change. Trouble that began in
-/// this time is not blamed on the change.
+/// The length of the period just before a change, in milliseconds. Errors that had already begun in
+/// this period are not blamed on the change.
 pub const JUST_BEFORE_MS: u64 = 3_000;
 
 /// Workers that grow by less than these bytes, or by less than a quarter, are only warming up.
@@ -76,6 +77,12 @@ impl Counts {
             _ => return,
         };
         *counter = counter.saturating_add(count);
+    }
+
+    /// Scales every count, rounding up, as if the stretch had lasted `ms` at the same rates.
+    fn scale_to(self, ms: u64) -> Self {
+        let whole_ms = self.ms.max(1);
+        self.zip(self, |count, _| count.saturating_mul(ms).div_ceil(whole_ms))
     }
 
     /// Combines each count with the same count of `other`.
@@ -255,13 +262,9 @@ impl<'a> History<'a> {
     /// Like [`Self::between`], but a slice counts with the part of it that lies in `times`.
     pub fn prorated_between(self, times: Range<Timestamp>) -> Counts {
         let prorate = |(span, slice): (Range<Timestamp>, &Slice)| {
-            let overlap_ms = span.end.min(times.end).since(span.start.max(times.start));
-            // Zipping the counts with themselves scales each of them.
-            slice.counts.zip(slice.counts, |count, _| {
-                count
-                    .saturating_mul(overlap_ms)
-                    .div_ceil(slice.counts.ms.max(1))
-            })
+            let overlap_start = span.start.max(times.start);
+            let overlap_end = span.end.min(times.end);
+            slice.counts.scale_to(overlap_end.since(overlap_start))
         };
         self.spans()
             .take_while(|(span, _)| span.end > times.start)
@@ -295,8 +298,8 @@ impl<'a> History<'a> {
             .map(|(span, _)| span.start)
     }
 
-    /// How the memory of the serving workers has grown, if it rose in each third of a window and
-    /// still does.
+    /// Looks for a memory leak in the nginx workers that serve requests now. Returns their growth
+    /// in the shortest of [`GROWTH_WINDOWS_MS`] that shows one.
     pub fn find_memory_growth(self) -> Option<MemoryGrowth> {
         let oldest_sample = self.memory_samples().last().map(|(span, _)| span.start);
         let workers_started = self.reloads().next().or(oldest_sample)?;
@@ -305,6 +308,7 @@ impl<'a> History<'a> {
             .find_map(|window_ms| self.growth_within(window_ms, workers_started))
     }
 
+    /// Returns the growth in the last `window_ms`, if it is large, steady, and more than a warm-up.
     fn growth_within(self, window_ms: u64, workers_started: Timestamp) -> Option<MemoryGrowth> {
         let ms = self.until.since(workers_started).min(window_ms);
         let third_ms = ms / 3;
@@ -318,11 +322,12 @@ impl<'a> History<'a> {
 
         // A leak rises in every third of the window, whereas a cache levels off once it is full.
         let min_step = increase / 8;
-        let is_steady = [from, after_one_third, after_two_thirds, to]
-            .windows(2)
-            .all(|pair| pair[1] > pair[0] + min_step);
+        let is_steady = after_one_third > from + min_step
+            && after_two_thirds > after_one_third + min_step
+            && to > after_two_thirds + min_step;
 
-        // New workers first grow to the size of the former ones.
+        // After a reload, new workers normally grow to the size of the former ones. Growth counts
+        // only if they clearly exceed that size, or have gained more than that size.
         let former_memory = self
             .memory_samples()
             .find(|(span, _)| span.end <= workers_started)
@@ -394,61 +399,79 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_memory_that_keeps_rising_counts_as_growth() {
-        let leak: fn(u64) -> u64 = |second| 60 + 20 * second;
-        // Each case: the memory before a reload, the seconds since, the memory at each of these
-        // seconds, and whether that counts as growth.
-        for (what, former_mebibytes, seconds, mebibytes, grows) in [
-            ("a leak", 70, 5, leak, true),
-            ("a slow leak", 70, 3_000, |second| 60 + second / 20, true),
-            (
-                "a leak that begins late",
-                70,
-                900,
-                |second| 70 + 3 * second.saturating_sub(840),
-                true,
-            ),
-            (
-                "a cache that has filled",
-                70,
-                60,
-                |second| 60 + 20 * second.min(8),
-                false,
-            ),
-            ("a warm-up to the former size", 200, 5, leak, false),
-            (
-                "garbage that is collected",
-                70,
-                100,
-                |second| 60 + second % 30 * 2,
-                false,
-            ),
-        ] {
+    /// The memory of a node's workers around one reload.
+    struct MemoryCurve {
+        mib_before_reload: u64,
+        seconds_since_reload: u64,
+        mib_at_second: fn(u64) -> u64,
+    }
+
+    impl MemoryCurve {
+        /// Samples the curve twice a second, and looks for growth in the resulting timeline.
+        fn counts_as_growth(&self) -> bool {
             let mut timeline = Timeline::default();
-            timeline.push(
-                Slice {
-                    memory: former_mebibytes * MIB,
-                    ..Slice::default()
-                },
-                Timestamp(0),
-            );
-            for half_second in 1..=2 * seconds {
+            let before_reload = Slice {
+                memory: self.mib_before_reload * MIB,
+                ..Slice::default()
+            };
+            timeline.push(before_reload, Timestamp(0));
+            for half_second in 1..=2 * self.seconds_since_reload {
                 let slice = Slice {
-                    memory: mebibytes(half_second / 2) * MIB,
+                    memory: (self.mib_at_second)(half_second / 2) * MIB,
                     is_reload: half_second == 1,
                     ..Slice::default()
                 };
                 timeline.push(slice, Timestamp(half_second * 500));
             }
-            assert_eq!(
-                timeline
-                    .ending_at(timeline.until)
-                    .find_memory_growth()
-                    .is_some(),
-                grows,
-                "{what}"
-            );
+            let history = timeline.ending_at(timeline.until);
+            history.find_memory_growth().is_some()
         }
+    }
+
+    #[test]
+    fn only_memory_that_keeps_rising_counts_as_growth() {
+        let fast_leak = MemoryCurve {
+            mib_before_reload: 70,
+            seconds_since_reload: 5,
+            mib_at_second: |second| 60 + 20 * second,
+        };
+        assert!(fast_leak.counts_as_growth());
+
+        let slow_leak = MemoryCurve {
+            mib_before_reload: 70,
+            seconds_since_reload: 3_000,
+            mib_at_second: |second| 60 + second / 20,
+        };
+        assert!(slow_leak.counts_as_growth());
+
+        let leak_in_last_minute = MemoryCurve {
+            mib_before_reload: 70,
+            seconds_since_reload: 900,
+            mib_at_second: |second| 70 + 3 * second.saturating_sub(840),
+        };
+        assert!(leak_in_last_minute.counts_as_growth());
+
+        // The memory stops rising after 8 seconds.
+        let filled_cache = MemoryCurve {
+            mib_before_reload: 70,
+            seconds_since_reload: 60,
+            mib_at_second: |second| 60 + 20 * second.min(8),
+        };
+        assert!(!filled_cache.counts_as_growth());
+
+        // The new workers reach 160 MiB, which is less than the former ones had.
+        let warm_up = MemoryCurve {
+            mib_before_reload: 200,
+            ..fast_leak
+        };
+        assert!(!warm_up.counts_as_growth());
+
+        // The memory falls back every 30 seconds.
+        let collected_garbage = MemoryCurve {
+            mib_before_reload: 70,
+            seconds_since_reload: 100,
+            mib_at_second: |second| 60 + second % 30 * 2,
+        };
+        assert!(!collected_garbage.counts_as_growth());
     }
 }

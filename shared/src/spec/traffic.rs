@@ -15,8 +15,8 @@ use crate::spec::Grant;
 use crate::time::Timestamp;
 use crate::timeline::Timeline;
 
-/// A watch is complete after this many requests. An error on one request in ten escapes it once in
-/// 37,000 times.
+/// A watch is complete after this many requests. If a release fails one request in ten, the chance
+/// that none of them fails is 1 in 37,000.
 pub const WATCH_REQUESTS: u64 = 100;
 /// A watch is complete after this many milliseconds, however few requests came.
 pub const WATCH_MS: u64 = 10_000;
@@ -105,8 +105,10 @@ impl LuaError {
             && (self.pattern.starts_with(&former.pattern) || self.is_scrubbed_from(former))
     }
 
-    /// Whether this pattern is that of `other` with parts scrubbed. A client causes that by sending
-    /// words of the error in its query, which must not make it another error.
+    /// Whether this pattern equals that of `other`, except for parts that are [`SCRUBBED`].
+    ///
+    /// The agent scrubs words that also occur in the client's request. So `user not found` can
+    /// become `… not found` for one request, and must still count as the same error.
     pub fn is_scrubbed_from(&self, other: &Self) -> bool {
         // Each `SCRUBBED` matches any text, like `*` in a glob.
         let Some((prefix, rest)) = self.pattern.split_once(SCRUBBED) else {

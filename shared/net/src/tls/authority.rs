@@ -117,9 +117,10 @@ impl Authority {
             .split_inclusive("-----END CERTIFICATE-----\n")
             .collect();
 
-        // Each rotation adds a certificate at both ends, so the oldest ones are in the middle.
+        // Each rotation adds a cross-signature at the front and a self-signed certificate at the
+        // back. So each predecessor has two entries, and those of the oldest are in the middle.
         if certificates.len() >= 2 * MAX_PREDECESSORS {
-            // This authority itself takes one of the successor's places.
+            // Leave room for this authority, which becomes a predecessor too.
             let kept_at_each_end = MAX_PREDECESSORS - 1;
             certificates.drain(kept_at_each_end..certificates.len() - kept_at_each_end);
         }
@@ -158,8 +159,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Checks that the clients of this authority accept `next` too. They may know only the last of
-    /// its certificates.
+    /// Checks that the clients of this authority accept the certificates of `next` too, even if
+    /// they know only this authority's root.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
@@ -186,13 +187,7 @@ impl Authority {
             let certificate = parse(certificate)?;
             // `depth` authorities are below this certificate already, and each rotation adds one.
             let needed_path_length = depth + MAX_PREDECESSORS;
-            let limit = if let Some(length) = max_path_length(&certificate)
-                && (length as usize) < needed_path_length
-            {
-                format!("a path length of {length}")
-            } else if has_name_constraints(&certificate) {
-                "name constraints".to_owned()
-            } else {
+            let Some(limit) = describe_restriction(&certificate, needed_path_length) else {
                 continue;
             };
 
@@ -305,6 +300,20 @@ impl Authority {
 /// Gives PEM text Unix line endings and one final newline, so that it can be concatenated.
 fn normalize_pem(pem: &str) -> String {
     format!("{}\n", pem.replace('\r', "").trim())
+}
+
+/// Names the restriction, if any, that forbids `needed_path_length` authorities of the cluster
+/// below this certificate.
+fn describe_restriction(
+    certificate: &X509Certificate<'_>,
+    needed_path_length: usize,
+) -> Option<String> {
+    if let Some(length) = max_path_length(certificate)
+        && (length as usize) < needed_path_length
+    {
+        return Some(format!("a path length of {length}"));
+    }
+    has_name_constraints(certificate).then(|| "name constraints".to_owned())
 }
 
 /// How many authorities a chain may have below this certificate; `None` without a limit.

@@ -9,11 +9,11 @@ use std::time::Duration;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_shared::proto::v1::{Certificate, CertifyRequest};
 
 use super::{Keys, Material, Token, new_key};
-use crate::network::{Network, Timeouts, dialer};
+use crate::network::{Dialer, Network, Timeouts, dialer};
 
 const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(2),
@@ -87,19 +87,8 @@ pub async fn request_certificate(
             .hint("nodes: kctl node token create; members: kctl cluster token create"));
         };
 
-        let call = async {
-            let mut client = AuthServiceClient::new(dialer.connect(&url, TIMEOUTS).await?);
-            let response = client.certify(request.clone()).await;
-            response.map_err(|status| {
-                let (fault, leader_hint) = Fault::from_status(&status);
-                leader = leader_hint;
-                fault
-            })
-        };
-
-        match call.await {
+        let failure = match ask_member(&dialer, &url, request.clone()).await {
             Ok(response) => {
-                let response = response.into_inner();
                 tracing::info!(%url, %subject, "the control plane issued a certificate");
                 let members = token.members.clone();
                 return Ok(Material {
@@ -111,16 +100,47 @@ pub async fn request_certificate(
                     ..Material::default()
                 });
             }
-            Err(fault) if is_temporary(&fault) => {
-                if leader.is_none() {
-                    // Once for each member and cause, because the members may be down for hours.
-                    if logged_failures.insert((url.clone(), fault.code.to_string())) {
-                        tracing::warn!(%url, %fault, "no certificate yet; retrying");
-                    }
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
+            Err(failure) => failure,
+        };
+
+        let fault = failure.fault;
+        if !is_temporary(&fault) {
+            return Err(fault);
+        }
+        leader = failure.leader;
+        if leader.is_none() {
+            // Log once for each member and cause, because the members may be down for hours.
+            if logged_failures.insert((url.clone(), fault.code.to_string())) {
+                tracing::warn!(%url, %fault, "no certificate yet; retrying");
             }
-            Err(fault) => return Err(fault),
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Why a member issued no certificate.
+struct FailedAttempt {
+    fault: Fault,
+    /// The leader's URL, if the member named it.
+    leader: Option<String>,
+}
+
+async fn ask_member(
+    dialer: &Dialer,
+    url: &str,
+    request: CertifyRequest,
+) -> Result<Certificate, FailedAttempt> {
+    let connected = dialer.connect(url, TIMEOUTS).await;
+    let channel = connected.map_err(|fault| FailedAttempt {
+        fault,
+        leader: None,
+    })?;
+    let mut client = AuthServiceClient::new(channel);
+    match client.certify(request).await {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) => {
+            let (fault, leader) = Fault::from_status(&status);
+            Err(FailedAttempt { fault, leader })
         }
     }
 }

@@ -55,8 +55,8 @@ impl fmt::Debug for LoadedKeys {
     }
 }
 
-/// The cryptography for outgoing connections. Given the choice, rustls takes P-384, which costs
-/// more than all the rest of a connection. Members accept it from others.
+/// Restricts the key exchange of outgoing connections to X25519. Otherwise rustls picks P-384,
+/// which takes longer than the rest of connecting. Incoming connections may still use P-384.
 fn with_only_x25519(provider: &CryptoProvider) -> Arc<CryptoProvider> {
     let mut provider = provider.clone();
     provider
@@ -120,8 +120,8 @@ impl LoadedKeys {
             .with_client_cert_verifier(Arc::new(verifier))
             .with_single_cert(chain.clone(), key()?)
             .map_err(invalid)?;
-        // Agents open several connections. With a ticket, the later ones take half of the work, and
-        // the member stores nothing.
+        // Agents open several connections. A TLS session ticket halves the work of the later
+        // handshakes, and needs no state on the member.
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
 
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)

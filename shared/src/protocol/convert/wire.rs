@@ -25,9 +25,13 @@ pub(super) trait Entry<K, V> {
     fn split(self) -> Result<(K, V), Fault>;
 }
 
-/// Converts a struct to and from the message of the same name. The listed fields have the same name
-/// in both. The two blocks give the other fields of the message and of the struct. A missing
-/// message is read as an empty one.
+/// Implements [`Wire`] between a struct and the protobuf message of the same name. It takes:
+///
+/// 1. The fields that both types have. Each is converted by its own [`Wire`] implementation.
+/// 2. `to_wire(value) { … }`: initializers for the remaining fields of the message.
+/// 3. `from_wire(proto) { … }`: initializers for the remaining fields of the struct.
+///
+/// The last two may be left out together. In this example, only the struct has a `body`:
 ///
 /// ```text
 /// message! {
@@ -62,6 +66,7 @@ macro_rules! message {
             }
         }
 
+        // prost wraps a nested message in an `Option`. A missing message is read as an empty one.
         impl Wire<Option<pb::$name>> for $name {
             fn to_wire(&self) -> Option<pb::$name> {
                 Some(self.to_wire())
@@ -74,7 +79,11 @@ macro_rules! message {
     };
 }
 
-/// Makes a message the [`Entry`] of a map. Its value is another field, or all its other fields.
+/// Makes a message the [`Entry`] of a map. The first field is the key.
+///
+/// - `entry!(Name { key: K, value: V })` takes the map's value from the second field.
+/// - `entry!(Name { key: K, .. })` converts all other fields to the struct `Name`, which is the
+///   map's value and needs its own `message!`.
 macro_rules! entry {
     ($name:ident { $key:ident: $key_type:ty, $value:ident: $value_type:ty }) => {
         impl Entry<$key_type, $value_type> for pb::$name {

@@ -1,9 +1,8 @@
 //! Authorizes HTTP requests, and gives browsers a session.
 //!
 //! Scripts send `Authorization: Bearer TOKEN`. A browser sends a session cookie, which only the
-//! dashboard's routes accept. Scripts of the page cannot read it, and other sites cannot make the
-//! browser send it. Every form also carries a CSRF token that is derived from it, in the field
-//! `form`.
+//! dashboard's routes accept. JavaScript cannot read the cookie, and other sites cannot make the
+//! browser send it. Every form also has a field `form`, with a CSRF token derived from the cookie.
 
 use askama::Template;
 use axum::Form;
@@ -37,7 +36,7 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &'a str) -> Option<&'a str> {
 }
 
 /// The token behind the browser's session.
-fn token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
+fn session_token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
     shared
         .sessions
         .as_ref()?
@@ -71,7 +70,7 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
     let session = cookie(request.headers(), SESSION_COOKIE).map(str::to_owned);
     // Only the dashboard's routes accept the cookie.
     let token = if rule.browsers {
-        token(&shared, request.headers())
+        session_token(&shared, request.headers())
     } else {
         None
     };
@@ -113,7 +112,8 @@ fn find_rule(method: &Method, route: &str) -> Option<&'static AccessRule> {
     } else {
         method
     };
-    // For a method that the route lacks, only a caller who may read the route gets the 405.
+    // An HTTP method without a rule falls back to the rule for `GET`. So a caller who may read the
+    // route reaches the router, and gets its 405.
     table::find(&format!("{method} {route}")).or_else(|| table::find(&format!("GET {route}")))
 }
 
@@ -184,7 +184,8 @@ pub(super) fn wants_html(headers: &HeaderMap) -> bool {
 
 pub(super) fn status_of(fault: &Fault) -> StatusCode {
     match fault.code.class() {
-        // A page or form has no arguments that could be invalid, only a state that does not fit.
+        // The REST API answers these with 400. On the dashboard, the cause is not an invalid
+        // argument but the state of the cluster.
         Class::General => StatusCode::CONFLICT,
         class => rpc::http_status(class.into()),
     }

@@ -1,5 +1,8 @@
 //! The person who looks at a dashboard page: which buttons they get, their CSRF token, and the
 //! credentials with which the page calls the gRPC API for them.
+//!
+//! The CSRF token is derived from a *secret* that other sites cannot read: the request's
+//! `Authorization` header, or else its session cookie.
 
 use axum::http::{HeaderMap, header};
 use kctl_shared::audit::CLIENT_METADATA_KEY;
@@ -34,6 +37,19 @@ enum WriteAccess {
     All,
 }
 
+impl WriteAccess {
+    fn from_privilege(privilege: &Privilege) -> Self {
+        match privilege {
+            Privilege::All => Self::All,
+            Privilege::Person { role, group, .. } if *role >= Role::Operator => match group {
+                Some(group) => Self::Group(group.to_string()),
+                None => Self::All,
+            },
+            _ => Self::None,
+        }
+    }
+}
+
 /// A browser's session cookie, and the token that is sealed in it.
 #[derive(Clone, Copy)]
 pub(super) struct BrowserSession<'a> {
@@ -45,30 +61,19 @@ impl Viewer {
     /// An `Authorization` header, which `kctl dashboard` sends, takes precedence over a session.
     pub fn new(caller: &Caller, headers: &HeaderMap, session: Option<BrowserSession<'_>>) -> Self {
         let header_text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        let header = header_text(header::AUTHORIZATION.as_str());
-        let session = if header.is_some() { None } else { session };
-        let secret = header.or(session.map(|session| session.cookie));
+        let auth_header = header_text(header::AUTHORIZATION.as_str());
+        let session = if auth_header.is_some() { None } else { session };
+        let secret = auth_header.or(session.map(|session| session.cookie));
 
-        let write_access = match &caller.privilege {
-            // Without a secret, a page of another site could send the forms.
-            _ if secret.is_none() => WriteAccess::None,
-            Privilege::All => WriteAccess::All,
-            Privilege::Person { role, group, .. } if *role >= Role::Operator => {
-                group.as_ref().map_or(WriteAccess::All, |group| {
-                    WriteAccess::Group(group.to_string())
-                })
-            }
-            _ => WriteAccess::None,
+        let write_access = match secret {
+            Some(_) => WriteAccess::from_privilege(&caller.privilege),
+            // Without a CSRF token, a page of another site could send the forms.
+            None => WriteAccess::None,
         };
-
-        let authorization = header
-            .map(str::to_owned)
-            .or(session.map(|session| format!("Bearer {}", session.token)));
-        let mut authorization =
-            authorization.and_then(|value| value.parse::<AsciiMetadataValue>().ok());
-        if let Some(value) = &mut authorization {
-            value.set_sensitive(true);
-        }
+        let authorization = match session {
+            Some(session) => to_sensitive_metadata(&format!("Bearer {}", session.token)),
+            None => auth_header.and_then(to_sensitive_metadata),
+        };
 
         let is_person = matches!(caller.privilege, Privilege::Person { .. });
         Self {
@@ -91,10 +96,17 @@ impl Viewer {
     pub fn may_change(&self, group: &str) -> bool {
         match &self.write_access {
             WriteAccess::None => false,
-            WriteAccess::Group(own) => own == group,
+            WriteAccess::Group(allowed) => allowed == group,
             WriteAccess::All => true,
         }
     }
+}
+
+/// Converts a credential to gRPC metadata that debug output hides; `None` if it is no valid value.
+fn to_sensitive_metadata(credential: &str) -> Option<AsciiMetadataValue> {
+    let mut value: AsciiMetadataValue = credential.parse().ok()?;
+    value.set_sensitive(true);
+    Some(value)
 }
 
 /// Adds the viewer's credentials to a gRPC call.

@@ -68,8 +68,8 @@ pub(super) struct Preview {
     command: String,
     /// The page that the button was on.
     back: String,
-    /// What the person agrees to. If it differs at the time of the confirmation, they get the new
-    /// preview.
+    /// The facts of the plan that must not change between preview and confirmation, as any text.
+    /// The form carries its hash. If the hash differs later, the person gets a new preview.
     terms: String,
     needs_reason: bool,
     /// A name that the person has to type.
@@ -85,7 +85,7 @@ struct PreviewPage<'a> {
     csrf_token: &'a str,
     terms: String,
     reason: &'a str,
-    /// Why the last confirmation changed nothing.
+    /// Why the last confirmation was rejected; empty in the first preview.
     objection: &'a str,
 }
 
@@ -108,16 +108,18 @@ impl Preview {
         Digest::of(self.terms.as_bytes()).hex()
     }
 
-    fn content(&self, request: &PageRequest, reason: &str, objection: &str) -> Content {
+    /// Renders the preview with its form. After a rejected confirmation, the page shows the
+    /// `objection`, and keeps the `reason` that the person has typed.
+    fn content(&self, request: &PageRequest, reason: &str, objection: Option<&str>) -> Content {
         let page = PreviewPage {
             preview: self,
             verb: &request.verb,
             csrf_token: &request.viewer.csrf_token,
             terms: self.terms_hash(),
             reason,
-            objection,
+            objection: objection.unwrap_or_default(),
         };
-        let status = if objection.is_empty() {
+        let status = if objection.is_none() {
             StatusCode::OK
         } else {
             StatusCode::CONFLICT
@@ -157,7 +159,7 @@ async fn render_preview<A: Action>(request: &PageRequest) -> Result<Content, Fau
         return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl dashboard"));
     }
     let preview = A::from_request(request)?.preview(request).await?;
-    Ok(preview.content(request, "", ""))
+    Ok(preview.content(request, "", None))
 }
 
 pub(super) async fn confirm<A: Action>(
@@ -180,7 +182,7 @@ async fn try_confirm<A: Action>(
     let action = A::from_request(request)?;
     let preview = action.preview(request).await?;
     if let Some(objection) = preview.objection(confirmation) {
-        let content = preview.content(request, &confirmation.reason, &objection);
+        let content = preview.content(request, &confirmation.reason, Some(&objection));
         return Ok(static_page(request, Ok(content)));
     }
 

@@ -117,8 +117,8 @@ pub(super) fn severity_badge(problem: &AttentionView) -> StateBadge<'_> {
     problem_badge(problem, &problem.severity)
 }
 
-/// The problems to show where there is room for `limit`. Every code gets a place before one gets a
-/// second.
+/// Selects at most `limit` problems. The first problem of each code comes before any repetition, so
+/// that one frequent code does not crowd out the others.
 pub(super) fn select_problems(view: &StatusView, limit: usize) -> Vec<&AttentionView> {
     let mut codes = BTreeSet::new();
     let (first, repeated): (Vec<_>, Vec<_>) = view

@@ -29,7 +29,7 @@ const MAX_ROWS: usize = 50;
 struct CacheKey {
     group: Option<GroupView>,
     has_running_operation: bool,
-    /// Drift shows up as such a problem.
+    /// The number of problems with configurations in the cluster's status, which include drift.
     config_problems: usize,
 }
 
@@ -100,19 +100,10 @@ impl ConfigsSource {
                 .get(key, history_client.history(history_request)),
         );
 
-        let mut plugin_configs: Vec<_> = list
-            .iter()
-            .flat_map(|list| &list.configs)
-            .filter(|view| {
-                view.config
-                    .as_ref()
-                    .is_some_and(|config| config.plugin == request.name)
-            })
-            .collect();
-        // Configurations that need attention come first.
-        plugin_configs.sort_by_key(|view| {
-            view.state == ConfigState::Foreign || view.state == ConfigState::InSync
-        });
+        let plugin_configs = match list {
+            Ok(list) => select_configs(list, &request.name),
+            Err(_) => Vec::new(),
+        };
         let rows = plugin_configs
             .iter()
             .take(MAX_ROWS)
@@ -135,6 +126,25 @@ impl ConfigsSource {
             command: Advice::new(&command.to_string()),
         }
     }
+}
+
+/// Returns the configurations of `plugin`, beginning with those that need attention.
+fn select_configs<'a>(list: &'a ListConfigsResponse, plugin: &str) -> Vec<&'a ConfigView> {
+    let mut selected = Vec::new();
+    for view in &list.configs {
+        if let Some(config) = &view.config
+            && config.plugin == plugin
+        {
+            selected.push(view);
+        }
+    }
+    selected.sort_by_key(|view| !needs_attention(view));
+    selected
+}
+
+/// Whether kctl manages the configuration, and it is not in sync with Kong.
+fn needs_attention(view: &ConfigView) -> bool {
+    view.state != ConfigState::Foreign && view.state != ConfigState::InSync
 }
 
 fn mentions_plugin(sentence: &str, plugin: &str) -> bool {

@@ -134,12 +134,12 @@ fn matches_plugin_filter(node: &NodeView, query: &Parameters) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     urgency: u8,
-    /// How many nodes share the problem: three that fail come before a thousand that are lost.
+    /// How many nodes share the problem. Rare problems come first, so that a thousand lost nodes do
+    /// not hide three that fail for another reason.
     affected_nodes: usize,
 }
 
-/// Ranks a node by the worst of its own state and those of its plugins. Such a rank comes after a
-/// listed problem of the same urgency.
+/// Ranks a node by the worst of its own state and those of its plugins.
 fn rank_by_state(node: &NodeView) -> Rank {
     let node_urgency = urgency(StateBadge::new(&node.state).tone);
     let plugin_tones = node
@@ -149,6 +149,7 @@ fn rank_by_state(node: &NodeView) -> Rank {
         .filter(|tone| *tone != Tone::Idle);
     Rank {
         urgency: plugin_tones.map(urgency).fold(node_urgency, u8::min),
+        // At equal urgency, nodes with an entry in the list of problems come before this one.
         affected_nodes: usize::MAX,
     }
 }

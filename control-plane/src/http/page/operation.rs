@@ -1,5 +1,8 @@
 //! The card of an operation, which several pages show: how far it is, why it waits, and the buttons
 //! to intervene.
+//!
+//! An operation is a list of *steps*, each with its nodes. A step of the kind `Enable` loads the
+//! plugin on one batch of nodes, a *wave*.
 
 use std::collections::BTreeMap;
 
@@ -64,8 +67,8 @@ struct Wait<'a> {
 
 impl Progress {
     fn new(operation: &OperationView) -> Self {
-        // Once nodes are being changed, their number is the progress. The quick steps before would
-        // fill the bar.
+        // During the waves, count only their nodes. The quick earlier steps, such as copying the
+        // files, would make the bar look nearly full.
         let is_enabling = current_step(operation).is_some_and(|step| step.name == StepKind::Enable);
         let mut steps: Vec<&StepView> = operation
             .steps
@@ -76,21 +79,7 @@ impl Progress {
             steps.retain(|step| step.name == StepKind::Enable && step.phase != StepPhase::Failed);
         }
 
-        let counts = badge::count(
-            steps
-                .iter()
-                .flat_map(|step| &step.nodes)
-                .map(|node| node.status.as_str()),
-        );
-        let mut shares: Vec<_> = counts
-            .iter()
-            .rev()
-            .map(|(badge, count)| (badge.tone, *count))
-            .collect();
-        // The bar fills from the left: healthy nodes first, and those that have not begun last.
-        shares.sort_by_key(|(tone, _)| *tone == Tone::Idle);
-
-        // `forgotten` counts the nodes whose details were dropped.
+        // To save space, a step may have dropped the details of nodes. `forgotten` counts those.
         let total: usize = steps
             .iter()
             .map(|step| step.nodes.len() + step.forgotten as usize)
@@ -101,12 +90,29 @@ impl Progress {
             ("node step", "verified")
         };
         Self {
-            bar: Bar::shares(&shares),
+            bar: build_progress_bar(&steps),
             done: steps.into_iter().map(verified_count).sum(),
             total,
             unit: format!("{} {verb}", plural::noun(total, noun)),
         }
     }
+}
+
+/// Builds a bar with one coloured segment for each status of the steps' nodes. Healthy nodes are on
+/// the left, and those that have not begun are on the right.
+fn build_progress_bar(steps: &[&StepView]) -> Bar {
+    let statuses = steps
+        .iter()
+        .flat_map(|step| &step.nodes)
+        .map(|node| node.status.as_str());
+    let counts_worst_first = badge::count(statuses);
+    let mut segments: Vec<_> = counts_worst_first
+        .iter()
+        .rev()
+        .map(|(badge, count)| (badge.tone, *count))
+        .collect();
+    segments.sort_by_key(|(tone, _)| *tone == Tone::Idle);
+    Bar::shares(&segments)
 }
 
 impl<'a> OperationCard<'a> {
@@ -145,7 +151,8 @@ impl<'a> OperationCard<'a> {
     }
 }
 
-/// An operation that left nodes out gets no ✔.
+/// The badge of the operation's phase. A success that left nodes or configurations out is shown as
+/// a warning.
 pub(super) fn phase_badge(operation: &OperationView) -> StateBadge<'_> {
     if operation.succeeded_in_part() {
         return StateBadge {
@@ -190,11 +197,14 @@ fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
     }
 
     let mut waits = Vec::new();
-    for mut first in reasons.into_values() {
-        let more = first.len().saturating_sub(MAX_NAMED_NODES);
-        first.sort_by(|a, b| compare_str(&a.node, &b.node));
-        first.truncate(MAX_NAMED_NODES);
-        waits.push(Wait { first, more });
+    for mut entries in reasons.into_values() {
+        let more = entries.len().saturating_sub(MAX_NAMED_NODES);
+        entries.sort_by(|a, b| compare_str(&a.node, &b.node));
+        entries.truncate(MAX_NAMED_NODES);
+        waits.push(Wait {
+            first: entries,
+            more,
+        });
     }
     waits
 }

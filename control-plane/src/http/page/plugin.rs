@@ -78,7 +78,7 @@ struct RevisionRow<'a> {
     revision: &'a RevisionView,
     /// Address of its differences to the revision before.
     diff: Option<String>,
-    /// Address of the preview of a return to it.
+    /// Address of the page that restores this revision, if the viewer may do that now.
     undo: Option<String>,
 }
 
@@ -114,13 +114,7 @@ impl<'a> PluginInGroup<'a> {
             .find(|group| requested_group.is_empty() || *group == requested_group)
             .cloned()
         else {
-            let place = if requested_group.is_empty() {
-                String::new()
-            } else {
-                format!(" in group {requested_group}")
-            };
-            let message = format!("kctl has not installed {name}{place}");
-            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list"));
+            return Err(not_installed(name, requested_group));
         };
 
         history.retain(|revision| revision.group == group);
@@ -133,6 +127,14 @@ impl<'a> PluginInGroup<'a> {
             groups,
         })
     }
+}
+
+fn not_installed(name: &str, requested_group: &str) -> Fault {
+    let mut message = format!("kctl has not installed {name}");
+    if !requested_group.is_empty() {
+        message += &format!(" in group {requested_group}");
+    }
+    Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list")
 }
 
 impl Page for Plugin {

@@ -184,7 +184,7 @@ struct NodeRow<'a> {
     node: &'a NodeStepView,
     badge: StateBadge<'a>,
     bar: Bar,
-    /// Address of the preview of its excuse.
+    /// The address of the page that excuses this node, if the viewer may do that now.
     excuse: Option<String>,
 }
 
@@ -226,7 +226,7 @@ fn excuse_link(operation: &OperationView, node: &str) -> String {
     link::with_query(&path, &[("node", node)])
 }
 
-/// A step that left nodes out gets no ✔.
+/// The badge of the step's phase. A step that ended with unverified nodes is shown as a warning.
 fn step_badge(step: &StepView) -> StateBadge<'_> {
     if step.phase == StepPhase::Done
         && step
@@ -243,6 +243,22 @@ fn step_badge(step: &StepView) -> StateBadge<'_> {
     StateBadge::new(&step.phase)
 }
 
+/// Lists the step's nodes that pass the filter: the worst status first, and then by name.
+fn list_nodes_by_urgency<'a>(step: &'a StepView, node_filter: &str) -> Vec<&'a NodeStepView> {
+    let mut ranked = Vec::new();
+    for node in &step.nodes {
+        if matches_filter(node_filter, &node.node) {
+            ranked.push((urgency(StateBadge::new(&node.status).tone), node));
+        }
+    }
+    ranked.sort_by(|(urgency_a, a), (urgency_b, b)| {
+        urgency_a
+            .cmp(urgency_b)
+            .then_with(|| compare_str(&a.node, &b.node))
+    });
+    ranked.into_iter().map(|(_, node)| node).collect()
+}
+
 impl<'a> StepRow<'a> {
     /// `excuse` returns the link that excuses a node, if the node should have one.
     fn new(
@@ -252,23 +268,12 @@ impl<'a> StepRow<'a> {
         excuse: impl Fn(&NodeStepView) -> Option<String>,
     ) -> Self {
         // List the most urgent nodes, and only count the others.
-        let nodes = step
-            .nodes
-            .iter()
-            .filter(|node| matches_filter(node_filter, &node.node));
-        let mut nodes: Vec<_> = nodes
-            .map(|node| (urgency(StateBadge::new(&node.status).tone), node))
-            .collect();
-        nodes.sort_by(|(urgency_a, a), (urgency_b, b)| {
-            urgency_a
-                .cmp(urgency_b)
-                .then_with(|| compare_str(&a.node, &b.node))
-        });
+        let mut nodes = list_nodes_by_urgency(step, node_filter);
         let others = nodes.split_off(nodes.len().min(MAX_NODES_PER_STEP));
 
         let nodes: Vec<_> = nodes
             .into_iter()
-            .map(|(_, node)| {
+            .map(|node| {
                 let badge = StateBadge::new(&node.status);
                 let end = millis(&node.finished_at).or(millis(&step.finished_at));
                 NodeRow {
@@ -294,7 +299,7 @@ impl<'a> StepRow<'a> {
                 millis(&step.started_at),
                 millis(&step.finished_at),
             ),
-            others: badge::count(others.into_iter().map(|(_, node)| node.status.as_str())),
+            others: badge::count(others.into_iter().map(|node| node.status.as_str())),
             open: step.phase == StepPhase::Running || needs_attention || has_filtered_node,
             nodes,
         }

@@ -62,6 +62,18 @@ impl OperationAction {
         })
     }
 
+    /// Returns a text that must be the same at preview and confirmation; empty if nothing must.
+    ///
+    /// `promote` and `resume` approve the current wave of nodes. If another person approves it
+    /// first, the number of finished steps changes, so this confirmation cannot approve the next.
+    fn confirmation_terms(self, plan: &OperationView) -> String {
+        if !matches!(self, Self::Promote | Self::Resume) {
+            return String::new();
+        }
+        let finished_steps = plan.steps.iter().filter(|step| step.finished_at.is_some());
+        finished_steps.count().to_string()
+    }
+
     fn describe_effect(self) -> &'static str {
         match self {
             Self::Pause => {
@@ -128,25 +140,13 @@ impl Action for OperationAction {
             node_prefix = format!("{node} from ");
         }
 
-        // Another person may approve this wave before the confirmation, which must not approve the
-        // next one. So the number of finished steps goes into `terms`, which must not change.
-        let finished_steps = plan
-            .steps
-            .iter()
-            .filter(|step| step.finished_at.is_some())
-            .count();
-        let approves_wave = matches!(self, Self::Promote | Self::Resume);
         Ok(Preview {
             warnings: batch_warning(request, &plan).into_iter().collect(),
             title: format!("{verb} {node_prefix}{}", operation_title(&plan)),
             text: self.describe_effect().into(),
             command: command.to_string(),
             back: link::operation(&request.name),
-            terms: if approves_wave {
-                finished_steps.to_string()
-            } else {
-                String::new()
-            },
+            terms: self.confirmation_terms(&plan),
             needs_reason: is_excuse,
             plan: Some(plan),
             ..Preview::default()

@@ -28,9 +28,9 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use wait::until_async as until;
 
-/// Log entries between two snapshots, for tests that write too few to cause one.
+/// A snapshot interval, in log entries, that the tests which use it never reach.
 const NO_SNAPSHOTS: u64 = 1_000;
-/// The same for tests in which the log must be purged.
+/// A snapshot interval for tests in which the log must be purged.
 const FREQUENT_SNAPSHOTS: u64 = 50;
 
 struct Member {
@@ -133,6 +133,7 @@ impl Cluster {
         );
     }
 
+    /// Starts a member that is not running, at its address and with whatever store it has.
     async fn restart(&mut self, id: u64) {
         let listener = self.listen(id).await;
         self.run(id, listener).await;
@@ -159,6 +160,7 @@ impl Cluster {
         drop(member.consensus);
     }
 
+    /// Waits until a running member leads, and returns its id.
     async fn leader(&self) -> u64 {
         until("a leader", || async {
             self.running
@@ -227,6 +229,7 @@ async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
         .copied()
         .filter(|id| *id != leader)
         .collect();
+    // Restart each follower with these timeouts. One write shows that it follows the leader again.
     for (written, id) in (1..).zip(followers) {
         cluster.stop(id).await;
         cluster.restart(id).await;

@@ -1,4 +1,7 @@
 //! Tests the pure decisions about members and feature levels.
+//!
+//! A member's *holdings* are its report to the leader. Its *feature level* is the newest format of
+//! commands that its version of kctl understands.
 
 use super::*;
 
@@ -82,29 +85,29 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
         "its holdings are unknown"
     );
 
-    // The leader is at index 1,000.
-    for (matched, applied_index, artifacts_missing, ready) in [
-        (10, 10, 0, false),
-        (999, 10, 0, false),
-        (999, 999, 1, false),
-        (999, 999, 0, true),
-    ] {
-        cluster.actual.insert(4, learner(matched));
-        cluster.holdings.insert(
-            4,
-            Holdings {
-                applied_index,
-                artifacts_missing,
-                ..holdings_at_level(Level::TWO)
-            },
-        );
-        assert_eq!(
-            next_change(cluster.view()) == Some(MembershipChange::Promote(4)),
-            ready,
-            "{matched} {artifacts_missing}"
-        );
-    }
+    // The leader is at index 1,000. The learner has received and applied only 10 entries.
+    let promotion = Some(MembershipChange::Promote(4));
+    let mut report = holdings_at_level(Level::TWO);
+    report.applied_index = 10;
+    cluster.holdings.insert(4, report.clone());
+    assert_ne!(next_change(cluster.view()), promotion);
 
+    // It has received the log, but not applied it.
+    cluster.actual.insert(4, learner(999));
+    assert_ne!(next_change(cluster.view()), promotion);
+
+    // It has applied the log, but lacks an artifact.
+    report.applied_index = 999;
+    report.artifacts_missing = 1;
+    cluster.holdings.insert(4, report.clone());
+    assert_ne!(next_change(cluster.view()), promotion);
+
+    // It has everything.
+    report.artifacts_missing = 0;
+    cluster.holdings.insert(4, report);
+    assert_eq!(next_change(cluster.view()), promotion);
+
+    // The same learner is not promoted if its feature level is below the cluster's.
     cluster.holdings.insert(
         4,
         Holdings {
@@ -170,11 +173,13 @@ fn a_level_needs_every_member_that_is_not_removed() {
 fn the_level_rises_to_that_of_the_oldest_member() {
     let later = Level(Level::SUPPORTED.0 + 1);
     for (current, oldest, expected) in [
+        // A member of level 2 cannot decode the command that raises the level.
         (Level::ONE, Level::TWO, None),
         (Level::ONE, Level::THREE, Some(Level::THREE)),
         (Level::ONE, Level::FOUR, Some(Level::FOUR)),
         (Level::THREE, Level::THREE, None),
         (Level::THREE, Level::FOUR, Some(Level::FOUR)),
+        // The leader never goes beyond the level that its own build supports.
         (Level::THREE, later, Some(Level::SUPPORTED)),
         (Level::SUPPORTED, later, None),
     ] {

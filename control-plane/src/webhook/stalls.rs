@@ -1,4 +1,7 @@
 //! Finds operations that have been stalled for too long, once for each stall.
+//!
+//! An operation *stalls* while it makes no progress, unless it waits as planned, for example for a
+//! maintenance window. The time of its last progress identifies the stall.
 
 #![deny(clippy::disallowed_methods)]
 
@@ -67,38 +70,49 @@ mod tests {
 
     use super::*;
 
+    fn second(number: u64) -> Timestamp {
+        Timestamp(number * 1000)
+    }
+
+    /// A list with one operation, which has waited for `reason` since `last_progress`.
+    fn waiting_since(last_progress: Timestamp, reason: Option<&str>) -> [OperationView; 1] {
+        let step = StepView {
+            started_at: Some(last_progress.to_proto()),
+            ..Default::default()
+        };
+        let wait = reason.map(|reason| WaitingOn {
+            reason: reason.into(),
+            ..Default::default()
+        });
+        [OperationView {
+            steps: vec![step],
+            waiting_on: Vec::from_iter(wait),
+            ..Default::default()
+        }]
+    }
+
     #[test]
     fn each_unplanned_stall_is_found_once() {
         let mut stalls = Stalls::new(Duration::from_secs(10));
-        for (case, second, last_progress_second, reason, expected) in [
-            ("below the limit", 9, 0, Some("NODE_HELD"), 0),
-            ("at the limit", 10, 0, Some("NODE_HELD"), 1),
-            ("no leader", 11, 0, None, 0),
-            ("the same stall", 50, 0, Some("AGENT_UNREACHABLE"), 0),
-            ("a planned wait", 200, 60, Some("WINDOW_CLOSED"), 0),
-            ("just after it", 201, 60, Some("IN_PROGRESS"), 0),
-            ("a second stall", 210, 60, Some("IN_PROGRESS"), 1),
-        ] {
-            let step = StepView {
-                started_at: Some(Timestamp(last_progress_second * 1000).to_proto()),
-                ..Default::default()
-            };
-            let wait = reason.map(|reason| WaitingOn {
-                reason: reason.into(),
-                ..Default::default()
-            });
-            let operation = OperationView {
-                steps: vec![step],
-                waiting_on: Vec::from_iter(wait),
-                ..Default::default()
-            };
-            assert_eq!(
-                stalls
-                    .newly_overdue(&[operation], Timestamp(second * 1000))
-                    .len(),
-                expected,
-                "{case}"
-            );
-        }
+
+        // A stall is found when it reaches the limit.
+        let held = waiting_since(second(0), Some("NODE_HELD"));
+        assert_eq!(stalls.newly_overdue(&held, second(9)).len(), 0);
+        assert_eq!(stalls.newly_overdue(&held, second(10)).len(), 1);
+
+        // It stays the same stall if its reason vanishes with the leader, or changes.
+        let no_leader = waiting_since(second(0), None);
+        assert_eq!(stalls.newly_overdue(&no_leader, second(11)).len(), 0);
+        let unreachable = waiting_since(second(0), Some("AGENT_UNREACHABLE"));
+        assert_eq!(stalls.newly_overdue(&unreachable, second(50)).len(), 0);
+
+        // The operation makes progress, and then waits as planned until second 200.
+        let planned = waiting_since(second(60), Some("WINDOW_CLOSED"));
+        assert_eq!(stalls.newly_overdue(&planned, second(200)).len(), 0);
+
+        // The limit for the second stall counts from the end of the planned wait.
+        let stuck = waiting_since(second(60), Some("IN_PROGRESS"));
+        assert_eq!(stalls.newly_overdue(&stuck, second(201)).len(), 0);
+        assert_eq!(stalls.newly_overdue(&stuck, second(210)).len(), 1);
     }
 }

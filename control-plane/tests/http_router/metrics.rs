@@ -18,42 +18,49 @@ fn parse_strictly(text: &str) -> BTreeMap<String, f64> {
             family = rest.split(' ').next().unwrap();
             assert!(families_with_help.insert(family), "{family} is there twice");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
-            // kctl's names imply their types.
-            let kind = match family {
-                _ if family.ends_with("_total") => "counter",
-                _ if family.ends_with("_duration_seconds") => "histogram",
-                _ => "gauge",
-            };
+            let kind = expected_type(family);
             assert_eq!(rest, format!("{family} {kind}"));
             families_with_type.insert(family);
         } else {
             // A sample, which must belong to the family that was declared last.
             let (sample, value) = line.rsplit_once(' ').unwrap();
-            let name = sample.split('{').next().unwrap();
-            assert!(
-                matches!(
-                    name.strip_prefix(family),
-                    Some("" | "_bucket" | "_sum" | "_count")
-                ),
-                "{line}"
-            );
-            assert!(
-                name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'),
-                "{line}"
-            );
-            if let Some(labels) = sample.strip_prefix(name).filter(|l| !l.is_empty()) {
-                check_labels(labels);
-            }
-            assert!(
-                samples
-                    .insert(sample.to_owned(), value.parse().unwrap())
-                    .is_none(),
-                "{sample} is there twice"
-            );
+            check_sample(sample, family);
+            let earlier_value = samples.insert(sample.to_owned(), value.parse().unwrap());
+            assert!(earlier_value.is_none(), "{sample} is there twice");
         }
     }
     assert_eq!(families_with_help, families_with_type);
     samples
+}
+
+/// The type of a metric, by kctl's naming convention.
+fn expected_type(family: &str) -> &'static str {
+    if family.ends_with("_total") {
+        "counter"
+    } else if family.ends_with("_duration_seconds") {
+        "histogram"
+    } else {
+        "gauge"
+    }
+}
+
+/// Panics unless `sample` is a valid name of `family`, optionally followed by valid labels.
+fn check_sample(sample: &str, family: &str) {
+    let name = sample.split('{').next().unwrap();
+    let suffix = name.strip_prefix(family);
+    assert!(
+        matches!(suffix, Some("" | "_bucket" | "_sum" | "_count")),
+        "{sample}"
+    );
+    assert!(
+        name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'),
+        "{sample}"
+    );
+
+    let labels = &sample[name.len()..];
+    if !labels.is_empty() {
+        check_labels(labels);
+    }
 }
 
 /// Panics unless `text` is `{name="value",…}` with only the escapes that the format allows.

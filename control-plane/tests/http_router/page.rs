@@ -233,37 +233,8 @@ fn large_fleet() -> StatusView {
         })
         .collect();
     view.nodes = (1..=10_000)
-        .map(|n| {
-            node(
-                &format!("kong-{n}"),
-                if n % 1_000 == 0 { "Held" } else { "Live" },
-                "healthy",
-            )
-        })
+        .map(|number| fleet_node(number, &names))
         .collect();
-    for (node, n) in view.nodes.iter_mut().zip(1..) {
-        let healthy = node.plugins.remove(0);
-        node.plugins = names
-            .iter()
-            .map(|name| NodePluginView {
-                name: name.clone(),
-                ..healthy.clone()
-            })
-            .collect();
-        let problem = |code: &str, message: String| {
-            vec![Condition {
-                code: code.into(),
-                message,
-                facts: None,
-            }]
-        };
-        node.conditions = match n {
-            7_001 | 9_001 => problem("IN_USE_NOT_ENABLED", "x is in use".into()),
-            8_001 => problem("DISK_FULL", "no room".into()),
-            3_001..5_001 if n % 1_000 != 0 => problem("ERROR_LOG_UNREADABLE", format!("file {n}")),
-            _ => Vec::new(),
-        };
-    }
     view.nodes.sort_by(|a, b| a.id.cmp(&b.id));
 
     // All nodes are in the running wave, and the operation waits for half of them.
@@ -288,6 +259,39 @@ fn large_fleet() -> StatusView {
     StatusView {
         attention: attention::list(&view),
         ..view
+    }
+}
+
+/// The node `kong-NUMBER` of [`large_fleet`], on which all plugins are healthy.
+fn fleet_node(number: i32, plugin_names: &[String]) -> NodeView {
+    let is_held = number % 1_000 == 0;
+    let state = if is_held { "Held" } else { "Live" };
+    let mut node = node(&format!("kong-{number}"), state, "healthy");
+
+    let healthy_plugin = node.plugins.remove(0);
+    for name in plugin_names {
+        node.plugins.push(NodePluginView {
+            name: name.clone(),
+            ..healthy_plugin.clone()
+        });
+    }
+
+    node.conditions = match number {
+        7_001 | 9_001 => vec![condition("IN_USE_NOT_ENABLED", "x is in use")],
+        8_001 => vec![condition("DISK_FULL", "no room")],
+        3_001..5_001 if !is_held => {
+            vec![condition("ERROR_LOG_UNREADABLE", &format!("file {number}"))]
+        }
+        _ => Vec::new(),
+    };
+    node
+}
+
+fn condition(code: &str, message: &str) -> Condition {
+    Condition {
+        code: code.into(),
+        message: message.into(),
+        facts: None,
     }
 }
 
@@ -329,6 +333,7 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
             .unwrap()
             .contains("✖</span> DISK_FULL")
     );
+    // kong-8001 leads, because it shares its problem with the fewest nodes.
     assert_eq!(
         listed_nodes(&page)[..3],
         ["kong-8001", "kong-7001", "kong-9001"]

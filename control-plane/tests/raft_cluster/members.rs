@@ -2,6 +2,9 @@
 //!
 //! `cluster.write(n)` registers a node with the number `n`, so counting a member's nodes shows
 //! which writes it has. A *founder* is one of the members that a new cluster is configured with.
+//!
+//! A member that lost its store has forgotten its votes, so it must not return under its old id.
+//! Members remember each other's stores, and reject a known id that comes with a new store.
 
 use kctl_control_plane::raft::seed;
 use kctl_control_plane::state::members::MemberState;
@@ -114,14 +117,14 @@ impl Cluster {
         assert_eq!(count_nodes(member), 0);
     }
 
-    async fn until_all_have(&self, nodes: usize) {
-        let have = || {
+    async fn wait_for_node_count(&self, nodes: usize) {
+        let have_all_nodes = || {
             self.running
                 .values()
                 .all(|member| count_nodes(&member.consensus) == nodes)
         };
         until("every member to catch up", || async {
-            have().then_some(())
+            have_all_nodes().then_some(())
         })
         .await;
     }
@@ -180,13 +183,13 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
         3
     );
     until("all to agree", || async {
-        let all = cluster
+        let states: Vec<_> = cluster
             .running
             .values()
-            .map(|m| m.consensus.with_state(Clone::clone));
-        let mut all = all.collect::<Vec<_>>().into_iter();
-        let first = all.next()?;
-        all.all(|state| state == first).then_some(())
+            .map(|member| member.consensus.with_state(Clone::clone))
+            .collect();
+        let first = states.first()?;
+        states.iter().all(|state| state == first).then_some(())
     })
     .await;
     assert_eq!(member_state(&new_member, 4), Some(MemberState::Voter));
@@ -259,16 +262,16 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
     cluster.restart(1).await;
     cluster.restart(2).await;
     cluster.write(0).await;
-    cluster.until_all_have(1).await;
+    cluster.wait_for_node_count(1).await;
 
-    // The late founder restores the majority. It learns the store of member 2 only from member 1.
+    // Founder 2 loses its store. Founder 3 starts late and restores the majority. It never meets
+    // founder 2, so it learns only through member 1 that founder 2 had a store.
     cluster.wipe(2).await;
     cluster.restart(3).await;
     cluster.write(1).await;
-    cluster.until_all_have(2).await;
+    cluster.wait_for_node_count(2).await;
 
-    // With no member in reach, the founder that lost its store waits. It makes no majority with the
-    // first that returns.
+    // Founder 2 starts alone with its empty store, and waits for the other founders.
     cluster.stop(1).await;
     cluster.stop(3).await;
     cluster.restart(2).await;
@@ -276,6 +279,9 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
         !cluster.running[&2].consensus.is_waiting_to_join(),
         "no other cluster may take it"
     );
+
+    // Founder 3 returns, and rejects founder 2 instead of forming a majority with it. Term 0 shows
+    // that founder 2 took part in no election.
     cluster.restart(3).await;
     cluster.assert_rejected(2).await;
     assert_eq!(cluster.running[&2].consensus.term(), 0);
@@ -292,7 +298,7 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
         cluster.assert_rejected(id).await;
     }
 
-    // The rejection also holds while the member that objected is down.
+    // Founder 2 remembers its rejection: it does not start even while member 1 is down.
     cluster.stop(1).await;
     cluster.stop(2).await;
     let config = ConsensusConfig::new(2, cluster.path(2), cluster.members.clone());
@@ -308,9 +314,10 @@ async fn members_of_a_cluster_that_grew_cannot_return_with_an_empty_store() {
         cluster.join(id, address).await;
     }
     cluster.write(0).await;
-    cluster.until_all_have(1).await;
+    cluster.wait_for_node_count(1).await;
 
-    // Neither the only founder nor a member that joined has the addresses of others to ask.
+    // Wipe the founder, and then a member that joined. Their configurations name no other member,
+    // so they cannot ask before they start. They must still be rejected.
     for (id, founders) in [(1, founders), (5, BTreeMap::new())] {
         cluster.wipe(id).await;
         let listener = cluster.listen(id).await;
@@ -367,9 +374,15 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     // Restore the stopped member as a cluster of its own, at its old address, while the others
     // still send to it.
     cluster.wipe(1).await;
-    let only = BTreeMap::from([(1, cluster.members[&1].clone())]);
-    restore_from_backup(&mut state, at, restored_epoch, &only, captured.index);
-    seed(&cluster.path(1), 1, &only, at.index, &state).unwrap();
+    let restored_members = BTreeMap::from([(1, cluster.members[&1].clone())]);
+    restore_from_backup(
+        &mut state,
+        at,
+        restored_epoch,
+        &restored_members,
+        captured.index,
+    );
+    seed(&cluster.path(1), 1, &restored_members, at.index, &state).unwrap();
     cluster.restart(1).await;
     let restored_member = cluster.running[&1].consensus.clone();
     until("it to lead itself", || async {

@@ -28,7 +28,7 @@ use kctl_shared::proto::v1;
 
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Target};
-use crate::state::operation::{Operation, OperationKind, Phase, Policy, Step, TrafficCheck};
+use crate::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
 use crate::views::ViewSources;
 
 pub(crate) use install::install;
@@ -41,7 +41,7 @@ pub(crate) enum Decision {
     Start(Box<Operation>),
     /// An earlier request with the same id started this operation.
     Known(OperationId),
-    /// The cluster already is as requested.
+    /// The cluster is already in the requested state, so no operation is needed.
     Satisfied,
 }
 
@@ -92,21 +92,10 @@ impl OperationRequest {
         plan_steps: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<Step>, Fault>,
     ) -> Result<Box<Operation>, Fault> {
         let nodes = request::resolve_target(sources.state, &self.group, &self.target)?;
-        let policy = policy::resolve(self.kind, self.policy, nodes.len())?;
-
-        // Members below this level would drop the traffic check from the operation. So it is
-        // turned off, and the operation's result says that there was none.
-        let traffic_check_level = if self.kind == OperationKind::Remove {
-            Level::FOUR
-        } else {
-            Level::THREE
-        };
-        let traffic = if sources.state.feature_level < traffic_check_level {
-            TrafficCheck::Off
-        } else {
-            policy.traffic
-        };
-        let policy = Policy { traffic, ..policy };
+        let mut policy = policy::resolve(self.kind, self.policy, nodes.len())?;
+        if !can_store_traffic_check(sources.state, self.kind) {
+            policy.traffic = TrafficCheck::Off;
+        }
         let steps = plan_steps(&nodes, &policy.waves)?;
 
         let previous_version = previous
@@ -154,7 +143,7 @@ impl OperationRequest {
         }))
     }
 
-    /// Enforces I6: a plugin has at most one running operation in a group.
+    /// Enforces that a plugin has at most one running operation in a group.
     fn ensure_not_busy(&self, state: &ClusterState) -> Result<(), Fault> {
         match state.operation_on(&self.group, &self.plugin) {
             None => Ok(()),
@@ -174,6 +163,17 @@ impl OperationRequest {
             }
         }
     }
+}
+
+/// Whether all members run a version that stores the traffic check of this kind of operation. An
+/// older member would silently drop the setting.
+fn can_store_traffic_check(state: &ClusterState, kind: OperationKind) -> bool {
+    let needed_level = if kind == OperationKind::Remove {
+        Level::FOUR
+    } else {
+        Level::THREE
+    };
+    state.feature_level >= needed_level
 }
 
 /// The decision of the first request with this id, if this one is a retry. Fails if the two

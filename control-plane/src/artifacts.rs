@@ -41,7 +41,8 @@ pub(crate) use store::{file_name, outline, verify_digest};
 
 /// How often a member looks for missing artifacts of the catalogue.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
-/// Sealed entities that no log entry refers to are kept this long. After that none ever will.
+/// How long sealed entities are kept although the state does not refer to them. They are stored
+/// before their log entry is committed, so a young file may still get its reference.
 const UNREFERENCED_GRACE: Duration = Duration::from_secs(3_600);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,7 +53,7 @@ enum CountMissing {
     No,
 }
 
-/// Cheap to clone.
+/// This member's store, with the means to copy artifacts to and from its peers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Artifacts {
     store: Arc<FileStore>,
@@ -120,13 +121,14 @@ impl Artifacts {
         answers.push((self.consensus.id(), self.report(CountMissing::Yes)));
 
         let holdings = answers.into_iter().map(|(id, answer)| async move {
-            Some((id, self.parse_holdings(answer, members.get(&id)).await?))
+            Some((id, self.complete_holdings(answer, members.get(&id)).await?))
         });
         join_all(holdings).await.into_iter().flatten().collect()
     }
 
-    /// Probes a member that is too old to report its feature level; `None` if that fails.
-    async fn parse_holdings(
+    /// Converts a member's answer. If the member is too old to report its feature level, finds the
+    /// level with another request, and returns `None` if that fails.
+    async fn complete_holdings(
         &self,
         answer: HoldingsResponse,
         member: Option<&MemberInfo>,

@@ -1,8 +1,12 @@
 //! The leader's table of connected agents and their latest reports.
 //!
-//! This is soft state: it is never replicated, and every new leader rebuilds it as agents
-//! reconnect. Each agent's stream holds a [`SessionHandle`]. Once a newer stream replaces it, its
-//! reports are ignored. Equal reports of different nodes are stored once.
+//! The tasks that serve the agents' streams write to it. The planner of rollouts and the status
+//! views read the reports, which together are the [`Fleet`]. Nothing here is replicated: every new
+//! leader rebuilds the table as agents reconnect.
+//!
+//! Each agent's stream is a *session* and holds a [`SessionHandle`]. Once a newer stream of the
+//! same node replaces it, its reports are ignored. A *clone* is a second agent that runs under the
+//! same node id, for example on a copied machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,8 +33,8 @@ use crate::state::ClusterState;
 const REQUEST_QUEUE_CAPACITY: usize = 4;
 /// Limit for the names of one Kong's rocks and modules. Those of Kong 3.9 take about 50 KiB.
 const MAX_SHIPPED_BYTES: usize = 512 << 10;
-/// In a removal, an agent scans Kong for configurations of the plugin (*entities*). The detach
-/// barrier needs this many complete scans in a row that find none.
+/// In a removal, an agent scans Kong for configurations of the plugin (*entities*). They count as
+/// deleted after this many complete scans in a row have found none.
 const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 #[derive(Debug)]
@@ -45,8 +49,8 @@ struct Inner {
     fleet: Fleet,
     sessions: BTreeMap<NodeId, SessionEntry>,
     /// The authority of the certificate that each agent showed last.
-    certified: BTreeMap<NodeId, Digest>,
-    /// What agents were asked to upload.
+    authorities_by_node: BTreeMap<NodeId, Digest>,
+    /// The releases that agents were asked to upload. An agent may upload no others.
     expected_uploads: BTreeSet<(NodeId, Digest)>,
     /// One shared copy of values that thousands of nodes report alike.
     interners: Interners,
@@ -159,9 +163,14 @@ impl Inventory {
         read(&self.lock().fleet)
     }
 
-    /// Checks that an agent is no second copy of the connected one. A restart has a higher `boot`,
-    /// and a new connection of the same process has the same `instance`. A copy that started later
-    /// is found when the one that it displaced connects again.
+    /// Rejects a connecting agent that is a clone of the connected one, and records the clone.
+    ///
+    /// `boot` counts the agent's starts, and `instance` identifies its process. Compared with the
+    /// connected agent:
+    ///
+    /// - A higher `boot` is a restart, and replaces the session.
+    /// - The same `boot` is a reconnect if `instance` is equal too, and otherwise a clone.
+    /// - A lower `boot` shows that the former agent still runs, so the "restart" was a clone.
     ///
     /// # Errors
     /// `NODE_ID_IN_USE`; the node then counts as cloned for a while.
@@ -190,7 +199,8 @@ impl Inventory {
         self.notify_watchers();
     }
 
-    /// The node's agent has ended, so another one may take over its tasks at once.
+    /// Ends the lease of an agent that has stopped. The lease is the time in which it may write to
+    /// Kong for its group, so another agent can now take over without waiting.
     pub fn end_lease(&self, node: &NodeId) {
         if let Some(report) = self.lock().fleet.reports.get_mut(node) {
             report.lease_until = Timestamp::default();
@@ -202,12 +212,12 @@ impl Inventory {
     pub fn prune(&self, state: &ClusterState, now: Timestamp) {
         let Inner {
             fleet,
-            certified,
+            authorities_by_node,
             expected_uploads,
             ..
         } = &mut *self.lock();
         fleet.prune(state, now);
-        certified
+        authorities_by_node
             .retain(|node, _| fleet.reports.contains_key(node) || state.nodes.contains_key(node));
         expected_uploads.retain(|(node, _)| state.nodes.contains_key(node));
     }
@@ -269,8 +279,11 @@ impl Inventory {
     /// Records the authority of the certificate that the node's agent showed, if it showed one.
     pub fn record_authority(&self, node: &NodeId, authority: Option<Digest>) {
         match authority {
-            Some(authority) => self.lock().certified.insert(node.clone(), authority),
-            None => self.lock().certified.remove(node),
+            Some(authority) => self
+                .lock()
+                .authorities_by_node
+                .insert(node.clone(), authority),
+            None => self.lock().authorities_by_node.remove(node),
         };
     }
 
@@ -291,7 +304,8 @@ impl Inventory {
         }
     }
 
-    /// Records what the node's Kong ships. An implausibly long list counts as unknown.
+    /// Records the Lua libraries that come with the node's Kong. An implausibly long list is stored
+    /// as unknown.
     pub fn report_shipped(&self, handle: &SessionHandle, shipped: KongLibraries) {
         let is_plausible = shipped.size() <= MAX_SHIPPED_BYTES;
         let mut inner = self.lock();
@@ -307,7 +321,7 @@ impl Inventory {
     }
 
     pub fn authorities_by_node(&self) -> BTreeMap<NodeId, Digest> {
-        self.lock().certified.clone()
+        self.lock().authorities_by_node.clone()
     }
 
     /// Number of connected agents.
@@ -358,7 +372,7 @@ impl Inventory {
             .map_or(0, |status| status.observed_generation)
     }
 
-    /// A person approved the rejected node. Its agent connects again by itself.
+    /// Forgets a node's rejection after a person has approved it. Its agent reconnects by itself.
     pub fn clear_rejection(&self, node: &NodeId) {
         self.lock().fleet.refused.remove(node);
         self.lock().fleet.clones.remove(node);
@@ -368,15 +382,15 @@ impl Inventory {
     /// Records that the node's agent was rejected.
     pub fn record_rejection(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
-        // If the node was cloned, its connected copy has stopped. That copy's last report says
-        // nothing about the rejected one, so the node keeps counting as cloned.
+        // The mark of a cloned node expires. Renew it, because the stored report came from the
+        // other copy of the agent, and says nothing about the copy that is rejected now.
         if inner.fleet.is_cloned(node, refused.since) {
             inner.fleet.clones.insert(node.clone(), refused.since);
         }
-        let before = inner.fleet.refused.insert(node.clone(), refused);
+        let earlier_rejection = inner.fleet.refused.insert(node.clone(), refused);
         drop(inner);
 
-        if before.is_none() {
+        if earlier_rejection.is_none() {
             self.notify_watchers();
         }
     }

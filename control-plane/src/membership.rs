@@ -5,6 +5,9 @@
 //!
 //! The wanted members are replicated state; the actual ones are the consensus configuration. They
 //! change one at a time.
+//!
+//! A *feature level* numbers the formats of commands and state that a version of kctl understands.
+//! The cluster uses a level only once all its members support it.
 #![deny(clippy::disallowed_methods)]
 
 pub mod controller;
@@ -121,9 +124,9 @@ fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
         && holdings.level >= view.level
 }
 
-/// Checks that every member supports the level `needed`. A member that does not answer may be of
-/// any version. Only in a new cluster is it left out: a majority must be enough to start one, and
-/// that member has no data yet.
+/// Checks that every member supports the level `needed`. A member that does not answer fails the
+/// check, because its version is unknown. A new cluster ignores such a member, because a majority
+/// must be enough to start a cluster.
 ///
 /// # Errors
 /// `FEATURE_LEVEL`, for the first member that is in the way.

@@ -39,8 +39,8 @@ pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Mi
     let mut applied = consensus.watch_applied();
     let mut seen = BTreeMap::new();
 
-    // The start time alone does not exclude a replay, because the clock of the leader that wrote
-    // the log may be ahead.
+    // Wait until the stored log is replayed. Comparing times would not filter out all its entries,
+    // because the clock of the leader that wrote them may be ahead of this member's.
     while consensus.is_replaying() && applied.changed().await.is_ok() {}
     // Mark the past as seen, without reporting it.
     consensus.with_state(|state| advance(&mut seen, state, |_, _, _| {}));

@@ -16,7 +16,8 @@ use crate::raft::Consensus;
 use crate::rollout::{self, Plan, WaitingReport};
 use crate::state::command::{Command, Event, Rejection};
 
-/// Deadlines and liveness change without an event that wakes the loop.
+/// Longest wait between rounds. No event wakes the loop when a deadline passes or an agent goes
+/// silent.
 const TICK: Duration = Duration::from_millis(500);
 /// How often the reports of nodes that have left are dropped.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,7 +26,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// The pause after the second rejected round in a row. It doubles with each further one.
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
-/// Other operations wait this long too, so it stays short.
+/// The longest backoff. It is short, because it delays all operations.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// The pause after a quorum has failed to confirm a new leader.
 const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -76,6 +77,7 @@ async fn lead(
     let mut applied = consensus.watch_applied();
     let mut reports_changed = inventory.watch();
     let mut pruned_at = Instant::now();
+    // The number of rounds in a row in which the state machine rejected every command.
     let mut rejected_rounds: u32 = 0;
     loop {
         if pruned_at.elapsed() > PRUNE_INTERVAL {
@@ -90,8 +92,8 @@ async fn lead(
         publish_report(report, plan.report);
 
         let planning_time = round_start.elapsed();
-        // `Settle` records the verdicts on nodes that have finished a step.
-        let has_verdicts = plan
+        // `Settle` records whether nodes have passed or failed their step.
+        let has_node_results = plan
             .commands
             .iter()
             .any(|c| matches!(c, Command::Settle { .. }));
@@ -108,14 +110,10 @@ async fn lead(
                     };
                     log_outcomes(outcomes, rejected_rounds);
 
-                    // No event ends this pause: a rejected command is a log entry too, and would
-                    // wake the loop.
-                    if let Some(pause) = backoff(rejected_rounds) {
-                        tokio::time::sleep(pause).await;
-                    }
-                    if has_verdicts {
-                        // Thousands of agents may answer at the same moment. The pause lets one
-                        // round handle many answers.
+                    back_off_after_rejections(rejected_rounds).await;
+                    if has_node_results {
+                        // Thousands of agents may finish at the same moment. The pause lets the
+                        // next round handle many of their reports at once.
                         tokio::time::sleep(round_start.elapsed().min(MAX_ROUND_PAUSE)).await;
                     }
                     continue;
@@ -124,6 +122,7 @@ async fn lead(
             }
         }
 
+        // Nothing was committed, so wait until the inputs of the plan may have changed.
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             changed = reports_changed.changed() => if changed.is_err() { return },
@@ -132,6 +131,14 @@ async fn lead(
         // Every report wakes this loop. The pause avoids planning a large fleet anew for each of
         // its nodes.
         tokio::time::sleep(planning_time.min(MAX_ROUND_PAUSE)).await;
+    }
+}
+
+/// Sleeps for the [`backoff`], if one is due. Waiting for the next log entry would not slow the
+/// loop down, because a rejected command is a log entry too.
+async fn back_off_after_rejections(rejected_rounds: u32) {
+    if let Some(pause) = backoff(rejected_rounds) {
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -188,19 +195,12 @@ mod tests {
 
     #[test]
     fn one_lost_race_costs_no_time_and_the_pause_has_a_limit() {
-        let pauses = [0, 1, 2, 3, 40, u32::MAX].map(backoff);
-        let limit = Some(MAX_BACKOFF);
-        assert_eq!(
-            pauses,
-            [
-                None,
-                None,
-                Some(FIRST_BACKOFF),
-                Some(FIRST_BACKOFF * 2),
-                limit,
-                limit
-            ]
-        );
+        assert_eq!(backoff(0), None);
+        assert_eq!(backoff(1), None);
+        assert_eq!(backoff(2), Some(FIRST_BACKOFF));
+        assert_eq!(backoff(3), Some(FIRST_BACKOFF * 2));
+        assert_eq!(backoff(40), Some(MAX_BACKOFF));
+        assert_eq!(backoff(u32::MAX), Some(MAX_BACKOFF));
     }
 
     #[tokio::test]

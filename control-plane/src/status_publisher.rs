@@ -28,7 +28,7 @@ use crate::views::ViewSources;
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// A view of thousands of nodes takes long to make. The pause after it is this many times as long.
 const PAUSE_FACTOR: u32 = 10;
-/// Interval of updates without an event: a node becomes suspect without one.
+/// Longest wait for a change. No event announces that a silent node has become suspect.
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]

@@ -25,11 +25,11 @@ use crate::state::{ClusterState, Command, SealingKey};
 /// Keeps former keys apart from other sealed data.
 const FORMER_KEY_CONTEXT: &str = "former sealing key";
 
-/// Cheap to clone.
+/// Seals and unseals data with the keys that this member has. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Vault {
-    /// The keys of the member's `sealing_key_file`. The member wants the cluster to use the first
-    /// key.
+    /// The keys of the member's `sealing_key_file`. The cluster changes to the first of them once
+    /// it comes first in the file of every member.
     file_keys: Vec<SealingKey>,
     artifacts: Artifacts,
     consensus: Consensus,
@@ -60,11 +60,15 @@ impl Vault {
     /// `SEALING_KEY_WRONG`.
     pub async fn check(&self) -> Result<(), Fault> {
         if self.consensus.with_state(keys::current_key_id).is_some() {
-            return self.current_key().await.map(drop);
+            return self.get_or_mint_key().await.map(drop);
         }
 
-        // The state names no key, so only the stored data tells which key the members had. It is
-        // enough to have the key of one stored file.
+        self.check_key_of_stored_files().await
+    }
+
+    /// Checks that this member has the key of at least one sealed file, if there are any. While the
+    /// state names no key, only these files show which key the members have used.
+    async fn check_key_of_stored_files(&self) -> Result<(), Fault> {
         let mut result = Ok(());
         for digest in self.consensus.with_state(ClusterState::sealed_artifacts) {
             let Ok(bytes) = self.artifacts.get_sealed(&digest).await else {
@@ -73,7 +77,7 @@ impl Vault {
             let Some(id) = sealed_with(&bytes) else {
                 continue;
             };
-            result = self.find(&id).map(drop);
+            result = self.find_key(&id).map(drop);
             if result.is_ok() {
                 break;
             }
@@ -139,8 +143,8 @@ impl Vault {
         })
     }
 
-    /// Writes a snapshot after each change of the key, until `shutdown`. Without it, the next start
-    /// could find the state from before the newest entry, and ask for the former key.
+    /// Writes a snapshot after each change of the key, until `shutdown`. Otherwise a restart could
+    /// load a state from before the change, and demand the former key.
     ///
     /// # Errors
     /// `INTERNAL`.
@@ -193,7 +197,7 @@ impl Vault {
     /// # Errors
     /// `NO_QUORUM`, `INTERNAL`.
     pub async fn seal(&self, context: &str, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
-        sealed::seal(&self.current_key().await?, context, plaintext)
+        sealed::seal(&self.get_or_mint_key().await?, context, plaintext)
     }
 
     /// Opens what [`Self::seal`] sealed.
@@ -202,7 +206,7 @@ impl Vault {
     /// `SEALING_KEY_WRONG`.
     pub fn unseal(&self, context: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
         let key_id = sealed_with(bytes).unwrap_or_default();
-        sealed::open(&self.find(&key_id)?, context, bytes)
+        sealed::open(&self.find_key(&key_id)?, context, bytes)
     }
 
     /// Creates the cluster's key if it has none. Only the leader can do that.
@@ -210,33 +214,41 @@ impl Vault {
     /// # Errors
     /// `NO_QUORUM`, `SEALING_KEY_WRONG`.
     pub async fn ensure_key(&self) -> Result<(), Fault> {
-        self.current_key().await.map(drop)
+        self.get_or_mint_key().await.map(drop)
     }
 
-    /// Every key that this member has or can open, each once.
+    /// Collects every key that this member can use: those of its file, the minted one, and the
+    /// former keys that it can unseal.
     fn key_ring(&self, state: &ClusterState) -> Vec<SealingKey> {
-        let wrapped = state.sealing.iter().flat_map(|sealing| &sealing.former);
-        let former = wrapped.filter_map(|bytes| {
-            let opened = self
-                .file_keys
-                .iter()
-                .find_map(|key| sealed::open(key, FORMER_KEY_CONTEXT, bytes).ok())?;
-            opened.try_into().ok().map(SealingKey)
-        });
-
-        let mut key_ring: Vec<_> = self
-            .file_keys
-            .iter()
-            .chain(&state.sealing_key)
-            .cloned()
-            .chain(former)
-            .collect();
+        let mut key_ring = self.file_keys.clone();
+        key_ring.extend(state.sealing_key.clone());
+        if let Some(sealing) = &state.sealing {
+            for sealed_key in &sealing.former {
+                key_ring.extend(self.unseal_former_key(sealed_key));
+            }
+        }
         key_ring.sort_by_key(|key| key.0);
         key_ring.dedup();
         key_ring
     }
 
-    fn find(&self, id: &str) -> Result<SealingKey, Fault> {
+    /// Returns `None` if no key of this member's file opens `sealed_key`.
+    fn unseal_former_key(&self, sealed_key: &[u8]) -> Option<SealingKey> {
+        let bytes = self
+            .file_keys
+            .iter()
+            .find_map(|key| sealed::open(key, FORMER_KEY_CONTEXT, sealed_key).ok())?;
+        bytes.try_into().ok().map(SealingKey)
+    }
+
+    /// The id of the key that the state names, or else of the first key in this member's file.
+    fn key_id_in_use(&self) -> Option<String> {
+        self.consensus
+            .with_state(keys::current_key_id)
+            .or_else(|| self.file_keys.first().map(id_of))
+    }
+
+    fn find_key(&self, id: &str) -> Result<SealingKey, Fault> {
         let found = self
             .consensus
             .with_state(|state| self.key_ring(state))
@@ -246,23 +258,18 @@ impl Vault {
     }
 
     /// The key for sealing new data. Mints one if neither the cluster nor this member has any.
-    async fn current_key(&self) -> Result<SealingKey, Fault> {
-        let in_use = || {
-            self.consensus
-                .with_state(keys::current_key_id)
-                .or_else(|| self.file_keys.first().map(id_of))
-        };
-        if in_use().is_none() {
+    async fn get_or_mint_key(&self) -> Result<SealingKey, Fault> {
+        if self.key_id_in_use().is_none() {
             self.propose(Command::MintSealingKey {
                 key: SealingKey(rand::random()),
             })
             .await?;
         }
-        let id = in_use().ok_or_else(|| {
+        let id = self.key_id_in_use().ok_or_else(|| {
             Fault::new(Code::NO_QUORUM, "the cluster has no sealing key yet")
                 .hint("kctl cluster status")
         })?;
-        self.find(&id)
+        self.find_key(&id)
     }
 
     /// Ignores a rejection, which means that another command about the key was committed first.

@@ -26,7 +26,7 @@ use super::connection_limits::{ConnectionLimiter, ConnectionPermit};
 
 /// Pause while there is no room for another connection.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
-/// Time limit for the first byte and the handshake. A slow connection needs a second.
+/// Time limit for the first byte and the handshake. A slow connection takes about one second.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits the warnings in one [`WARNING_PERIOD`], so that callers cannot fill the log.
 const MAX_WARNINGS: usize = 32;
@@ -86,9 +86,14 @@ impl Acceptor {
                 () = tokio::time::sleep(ACCEPT_RETRY_DELAY), if !has_room => {}
                 accepted = self.listener.accept(), if has_room => match accepted {
                     Ok((io, address)) => {
-                        if let Some(connection) = self.begin_handshake(io, address.ip()) {
-                            return connection;
+                        let Some(socket) = self.register(io, address.ip()) else {
+                            continue;
+                        };
+                        if !self.keys.can_serve() {
+                            // Without a certificate, this member speaks only plain text.
+                            return socket;
                         }
+                        self.spawn_handshake(socket, address.ip());
                     }
                     Err(error) => self.recover_from_accept_error(&error).await,
                 },
@@ -105,21 +110,22 @@ impl Acceptor {
         }
     }
 
-    /// Begins the handshake. Returns the connection at once if this member has no certificate, and
-    /// drops it if there are too many connections.
-    fn begin_handshake(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
+    /// Counts a new socket against the limits. Closes it and returns `None` if there are too many
+    /// connections.
+    fn register(&self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
         let connection = Arc::new(self.limiter.register(address)?);
-        let socket = AcceptedConnection {
+        Some(AcceptedConnection {
             first_byte: None,
             io,
             peer: ConnectionPeer {
                 connection,
                 certificate: None,
             },
-        };
-        if !self.keys.can_serve() {
-            return Some(socket);
-        }
+        })
+    }
+
+    /// Runs the handshake in a task, whose result [`Self::next`] collects.
+    fn spawn_handshake(&mut self, socket: AcceptedConnection, address: IpAddr) {
         let handshake = run_handshake(socket, self.keys.clone(), self.alpn, (self.accepts_plain)());
         self.handshakes.spawn(async move {
             let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
@@ -128,13 +134,12 @@ impl Acceptor {
                 result.unwrap_or_else(|elapsed| Err(elapsed.into())),
             )
         });
-        None
     }
 
     /// The usual cause of a failed accept is a lack of file descriptors, which ends only when a
     /// connection closes.
     async fn recover_from_accept_error(&mut self, error: &io::Error) {
-        if self.should_log(error.to_string()) {
+        if self.record_if_new_warning(error.to_string()) {
             tracing::warn!(%error, "cannot accept a connection");
         }
         if self.limiter.evict() {
@@ -159,14 +164,15 @@ impl Acceptor {
             }
         };
         if let Some(fault) = fault
-            && self.should_log(format!("{address} {}", fault.code))
+            && self.record_if_new_warning(format!("{address} {}", fault.code))
         {
             tracing::warn!(%address, %fault, hint = fault.hint, "a connection was rejected");
         }
     }
 
-    /// Records a warning. Returns false if it repeats one of this period, or exceeds the limit.
-    fn should_log(&mut self, warning: String) -> bool {
+    /// Records the warning and returns true, unless it was already logged in this period or the
+    /// period has reached [`MAX_WARNINGS`].
+    fn record_if_new_warning(&mut self, warning: String) -> bool {
         if self.warning_period_start.elapsed() > WARNING_PERIOD {
             self.warning_period_start = Instant::now();
             self.logged_warnings.clear();

@@ -33,35 +33,36 @@ const MAX_CLIENT_NAME_CHARS: usize = 200;
 /// Most requests of one caller at the same time, streams included. A dashboard or a pipeline needs
 /// a few.
 const MAX_CONCURRENT_REQUESTS: usize = 256;
-/// The same for one connection without credentials. Health checks and joining need one.
+/// Most concurrent requests on one connection without credentials. A health check or a joining
+/// machine makes only one request at a time.
 const MAX_CONCURRENT_ANONYMOUS_REQUESTS: usize = 4;
 /// Largest message of a caller without credentials. A request for a certificate has some 500 bytes.
 pub const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
-/// The methods that accept a revoked certificate, because they tell its holder what happened.
+/// The methods that accept a revoked certificate, because their handlers deal with such callers:
 ///
-/// The answer to a removed member names the cluster's epoch, so that it does not take a restored
-/// copy of its cluster for its own. A rejected agent is listed for `kctl node approve`.
+/// - `Holdings` tells a member that it was removed from the cluster.
+/// - `Session` rejects the agent itself, and lists it for `kctl node approve`.
 const METHODS_ACCEPTING_REVOKED: [&str; 2] = [
     "kctl.raft.v1.PeerService/Holdings",
     "kctl.agent.v1.AgentService/Session",
 ];
-/// The methods that check the certificate of an ephemeral node themselves, because another node may
-/// still be registered under its name.
+/// The methods that an ephemeral node, such as a container, calls before it is registered. An
+/// earlier node may still be registered under its name, so the handlers check the certificate.
 const BOOT_METHODS: [&str; 3] = [
     "kctl.agent.v1.AgentService/BootSpec",
     "kctl.agent.v1.AgentService/BootArtifact",
     "kctl.agent.v1.AgentService/ReportFailedStart",
 ];
-/// The methods that accept a token for one login. Such a token is printed, so it may be in a
-/// journal.
+/// The only methods that accept a one-time login token. The member prints such a token, so other
+/// people may find it in the system journal.
 const LOGIN_METHODS: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
 /// The method that accepts the expired certificate of a node.
 const RENEW_METHOD: &str = "kctl.v1.AuthService/Renew";
-const RENEW_EXPIRED_DAYS: u32 = 90;
+const DEFAULT_RENEW_EXPIRED_DAYS: u32 = 90;
 /// How often an open stream checks whether its token is still valid.
 const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Cheap to clone.
+/// Checks credentials against the replicated state. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Authorizer {
     consensus: Consensus,
@@ -74,8 +75,12 @@ pub struct Authorizer {
 
 impl Authorizer {
     pub fn new(consensus: Consensus, config: &Config) -> Self {
-        let renew_expired_ms =
-            u64::from(config.tls.renew_expired_days.unwrap_or(RENEW_EXPIRED_DAYS)) * DAY_MS;
+        let renew_expired_ms = u64::from(
+            config
+                .tls
+                .renew_expired_days
+                .unwrap_or(DEFAULT_RENEW_EXPIRED_DAYS),
+        ) * DAY_MS;
         Self {
             consensus,
             encrypted: config.is_encrypted(),
@@ -90,7 +95,7 @@ impl Authorizer {
     }
 
     /// Authenticates and authorizes a request. `fallback_token` is used if the headers have no
-    /// token.
+    /// token. Returns no permit if the cluster needs no credentials, because it limits no caller.
     ///
     /// # Errors
     /// `CREDENTIALS_REQUIRED`, `ROLE_TOO_LOW`, `NOT_ALLOWED`, `TOO_MANY_REQUESTS`, `NO_QUORUM`, and
@@ -170,23 +175,32 @@ impl Authorizer {
 
         // Any client could set the header, so it counts only on the connection of a current member.
         if self.requires_credentials() {
-            let holder = peer_certificate
-                .and_then(|peer_certificate| peer_certificate.into_valid().ok())
-                .map(|shown| shown.holder);
-            let member = holder
-                .filter(|holder| matches!(holder.subject, Subject::Member(_)))
-                .ok_or_else(|| Fault::new(Code::NOT_ALLOWED, "only members forward requests"))?;
-            self.consensus
-                .with_state(|state| check_holder(state, &member))?;
+            self.ensure_current_member(peer_certificate)?;
         }
         forward::decode_forwarded_certificate(forwarded)
+    }
+
+    fn ensure_current_member(&self, certificate: Option<CertificateStatus>) -> Result<(), Fault> {
+        if let Some(certificate) = certificate
+            && let Ok(verified) = certificate.into_valid()
+            && matches!(verified.holder.subject, Subject::Member(_))
+        {
+            return self
+                .consensus
+                .with_state(|state| check_holder(state, &verified.holder));
+        }
+        Err(Fault::new(
+            Code::NOT_ALLOWED,
+            "only members forward requests",
+        ))
     }
 
     async fn authenticate_token(&self, rule: &AccessRule, token: &str) -> Result<Caller, Fault> {
         let token: Token = token.parse()?;
         let id = token.id();
         let hash = token.hash();
-        // A health check must not wait for a leader.
+        // A new token may not have been replicated to this member yet. Open methods skip the wait
+        // for it, because a health check must not depend on a leader.
         if !rule.open {
             wait_for_token(&self.consensus, &token).await?;
         }
@@ -303,16 +317,22 @@ fn claimed_name(headers: &HeaderMap) -> String {
 fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
     let method = rule.endpoint.rsplit('.').next().unwrap_or_default();
     let is_allowed = match &caller.privilege {
-        Privilege::Person { role, group, .. } => match (rule.role, group) {
-            (Some(needed), _) if *role < needed => {
+        Privilege::Person { role, group, .. } => {
+            if let Some(needed) = rule.role
+                && *role < needed
+            {
                 return Err(role_too_low(&caller.name, *role, needed, method));
             }
-            // An administrator's methods concern the whole cluster: a backup has the secrets of all
-            // groups.
-            (Some(Role::Admin), Some(group)) => return Err(group_not_allowed(&caller.name, group)),
+            // A token for one group cannot call an administrator's methods, because they concern
+            // the whole cluster. A backup, for example, has the secrets of all groups.
+            if rule.role == Some(Role::Admin)
+                && let Some(group) = group
+            {
+                return Err(group_not_allowed(&caller.name, group));
+            }
             // A rule without a role is only for machines.
-            (needed, _) => needed.is_some(),
-        },
+            rule.role.is_some()
+        }
         Privilege::Machine(_) if caller.node().is_some() => rule.nodes,
         Privilege::Machine(_) => rule.members,
         Privilege::All | Privilege::Anonymous => false,

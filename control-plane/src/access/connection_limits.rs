@@ -1,8 +1,9 @@
 //! Limits the connections of a listener.
 //!
 //! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed
-//! number of slots. A new one takes the slot of the oldest one from the address that has the most,
-//! so a flood closes its own connections first.
+//! number of slots. When all slots are taken, the limiter closes (*evicts*) the oldest anonymous
+//! connection of the IP address that holds the most slots. So a flood from one address closes its
+//! own connections first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,7 +26,7 @@ pub const MAX_ANONYMOUS_CONNECTIONS: usize = 1_024;
 /// A younger anonymous connection is never evicted. This is enough for a handshake between
 /// continents. During a flood, a listener accepts [`MAX_ANONYMOUS_CONNECTIONS`] connections in this
 /// time.
-const GRACE: Duration = Duration::from_millis(400);
+const MIN_AGE_FOR_EVICTION: Duration = Duration::from_millis(400);
 /// If this many connections authenticate within [`BURST_WINDOW`], agents are reconnecting, and the
 /// slots become free by themselves. Evicting handshakes then would waste the work on them.
 const BURST_CONNECTIONS: usize = 32;
@@ -37,11 +38,11 @@ pub(super) struct ConnectionLimiter(Arc<Mutex<ConnectionTable>>);
 #[derive(Debug, Default)]
 struct ConnectionTable {
     /// The number of the next connection.
-    next: u64,
-    open: usize,
+    next_number: u64,
+    open_count: usize,
     open_by_address: BTreeMap<IpAddr, usize>,
-    anonymous: usize,
-    /// By address and number, so the oldest connection of an address comes first.
+    anonymous_count: usize,
+    /// The anonymous connections by address, and then by number, which puts the oldest first.
     slots: BTreeMap<IpAddr, BTreeMap<u64, AnonymousSlot>>,
     /// When the latest connections showed credentials, oldest first.
     authentication_times: VecDeque<Instant>,
@@ -81,12 +82,13 @@ impl ConnectionTable {
 
     /// Frees the oldest slot of the address that has the most, if it may be evicted now.
     fn take_slot_to_evict(&mut self) -> Option<AnonymousSlot> {
+        // Among addresses with equally many slots, the one with the oldest connection is chosen.
         let (&address, slots) = self.slots.iter().min_by_key(|&(_, slots)| {
             let oldest_number = slots.keys().next();
             (Reverse(slots.len()), oldest_number)
         })?;
         let (&number, oldest) = slots.first_key_value()?;
-        if oldest.since.elapsed() < GRACE || self.is_reconnect_burst() {
+        if oldest.since.elapsed() < MIN_AGE_FOR_EVICTION || self.is_reconnect_burst() {
             return None;
         }
         self.free_slot(address, number)
@@ -98,7 +100,7 @@ impl ConnectionTable {
         if slots.is_empty() {
             self.slots.remove(&address);
         }
-        self.anonymous -= 1;
+        self.anonymous_count -= 1;
         Some(slot)
     }
 }
@@ -110,7 +112,7 @@ impl ConnectionLimiter {
 
     /// Frees a slot if all are taken. Returns whether one is free now.
     pub fn make_room(&self) -> bool {
-        let has_room = self.table().anonymous < MAX_ANONYMOUS_CONNECTIONS;
+        let has_room = self.table().anonymous_count < MAX_ANONYMOUS_CONNECTIONS;
         has_room || self.evict()
     }
 
@@ -130,15 +132,15 @@ impl ConnectionLimiter {
     pub fn register(&self, address: IpAddr) -> Option<ConnectionPermit> {
         let mut table = self.table();
         let open_from_address = table.open_by_address.get(&address).copied().unwrap_or(0);
-        if table.open >= MAX_CONNECTIONS || open_from_address >= MAX_CONNECTIONS_PER_ADDRESS {
+        if table.open_count >= MAX_CONNECTIONS || open_from_address >= MAX_CONNECTIONS_PER_ADDRESS {
             return None;
         }
 
-        let number = table.next;
+        let number = table.next_number;
         let eviction = Arc::<Eviction>::default();
-        table.next += 1;
-        table.open += 1;
-        table.anonymous += 1;
+        table.next_number += 1;
+        table.open_count += 1;
+        table.anonymous_count += 1;
         *table.open_by_address.entry(address).or_default() += 1;
         let slot = AnonymousSlot {
             since: Instant::now(),
@@ -178,7 +180,7 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut table = self.limiter.table();
         table.free_slot(self.address, self.number);
-        table.open -= 1;
+        table.open_count -= 1;
         if let Some(count) = table.open_by_address.remove(&self.address)
             && count > 1
         {
@@ -197,11 +199,15 @@ mod tests {
         let agents: Vec<ConnectionPermit> = (0..MAX_ANONYMOUS_CONNECTIONS + BURST_CONNECTIONS)
             .map(|_| limiter.register([10, 0, 0, 1].into()).unwrap())
             .collect();
-        tokio::time::advance(GRACE).await;
+        tokio::time::advance(MIN_AGE_FOR_EVICTION).await;
         agents[..BURST_CONNECTIONS]
             .iter()
             .for_each(ConnectionPermit::mark_authenticated);
+
+        // All slots are taken and old enough, but the burst of authentications protects them.
         assert!(!limiter.make_room());
+
+        // Once the burst is over, the limiter evicts again.
         tokio::time::advance(BURST_WINDOW).await;
         assert!(limiter.make_room());
     }
@@ -217,17 +223,20 @@ mod tests {
             .map(|_| register(2))
             .collect();
         assert!(!limiter.make_room(), "all are too young");
-        tokio::time::advance(GRACE).await;
+
+        // The first call evicts a connection. The second finds that slot free, and evicts none.
+        tokio::time::advance(MIN_AGE_FOR_EVICTION).await;
         assert!(limiter.make_room());
         assert!(limiter.make_room());
-        let evicted = [&other_host, &authenticated, &flood[0], &flood[1]]
-            .map(|connection| connection.is_evicted(Waker::noop()));
-        assert_eq!(evicted, [false, false, true, false]);
+        assert!(!other_host.is_evicted(Waker::noop()));
+        assert!(!authenticated.is_evicted(Waker::noop()));
+        assert!(flood[0].is_evicted(Waker::noop()));
+        assert!(!flood[1].is_evicted(Waker::noop()));
 
         drop((other_host, authenticated, flood));
         let table = limiter.table();
-        assert_eq!(table.open, 0);
-        assert_eq!(table.anonymous, 0);
+        assert_eq!(table.open_count, 0);
+        assert_eq!(table.anonymous_count, 0);
         assert_eq!(table.open_by_address.len(), 0);
         assert_eq!(table.slots.len(), 0);
     }

@@ -10,10 +10,10 @@ use kctl_shared::time::Timestamp;
 use crate::membership::HoldingsByMember;
 use crate::state::access::{Access, TokenPurpose, TokenRecord};
 
-/// A company may take weeks to issue an authority.
+/// How long before the authority's expiry to warn. A company may take weeks to issue a new one.
 const AUTHORITY_NOTICE_MS: u64 = 90 * DAY_MS;
 const TOKEN_NOTICE_MS: u64 = 14 * DAY_MS;
-/// Shorter tokens are meant to expire.
+/// Tokens with a shorter lifetime are meant to expire, so they cause no warning.
 const LONG_LIVED_MS: u64 = 7 * DAY_MS;
 /// Most tokens in a view.
 const MAX_TOKENS: usize = 20;

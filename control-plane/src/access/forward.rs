@@ -51,7 +51,8 @@ impl Forwarder {
         {
             return None;
         }
-        // An older leader would take the request for this member's own.
+        // A leader below this feature level ignores the `FORWARDED` header, and would treat this
+        // member as the caller.
         if self
             .publisher
             .consensus

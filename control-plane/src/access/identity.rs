@@ -8,14 +8,15 @@
 //! | joins a cluster | the leader, for a token |
 //! | knows the cluster's authority | itself |
 //!
-//! Every member has the sealed key of the authority in its replicated state, so it renews its
-//! certificate by itself. The same background task creates the first administrator's token and
-//! those of `[node_tokens]`.
+//! The *authority* is the cluster's certificate authority. The replicated state has its key in
+//! encrypted (*sealed*) form, so every member renews its own certificate in
+//! [`MemberIdentity::run`]. On the leader, that task also creates the first administrator's token,
+//! and registers the tokens of `[node_tokens]` in the configuration.
 //!
 //! A cluster is *secured* once its replicated state says that it uses certificates. If it was
 //! created without encryption, it requires credentials only later, when all machines speak TLS.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ const NEW_AUTHORITY_FILE: &str = "authority";
 const ADMIN_TOKEN_FILE: &str = "admin-token";
 /// How often a member checks whether something has to be renewed.
 pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the first administrator may take to log in. Afterwards there is another token.
+/// How long the first administrator may take to log in. Then the leader creates a new token.
 const FIRST_LOGIN_MS: u64 = DAY_MS;
 /// The lifetime of a token from `admin_token_file`.
 const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
@@ -125,29 +126,31 @@ pub async fn obtain_first_certificate(
             ..issued
         }
     } else {
-        let Some(token) = join_token(config.join_token.as_deref())? else {
-            return Err(Fault::new(
-                Code::JOIN_TOKEN_REQUIRED,
-                "this member needs a token to join an encrypted cluster",
-            )
-            .hint(
-                "on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here",
-            ));
-        };
-        let names = CertificateNames::from_config(config)?;
-        let material = tls::request_certificate(
-            network,
-            &token,
-            &Subject::Member(config.id),
-            names.all(),
-            String::new(),
-        )
-        .await?;
-        names.check(&material)?;
-        material
+        request_certificate_from_cluster(config, network).await?
     };
     keys.replace(material.clone())?;
     save_certificates(config, &material)
+}
+
+/// Exchanges the join token of a new member for its certificate.
+async fn request_certificate_from_cluster(
+    config: &Config,
+    network: Arc<dyn Network>,
+) -> Result<Material, Fault> {
+    let Some(token) = join_token(config.join_token.as_deref())? else {
+        return Err(Fault::new(
+            Code::JOIN_TOKEN_REQUIRED,
+            "this member needs a token to join an encrypted cluster",
+        )
+        .hint("on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here"));
+    };
+    let names = CertificateNames::from_config(config)?;
+    let subject = Subject::Member(config.id);
+    // Only agents identify their installation with a nonce.
+    let nonce = String::new();
+    let material = tls::request_certificate(network, &token, &subject, names.all(), nonce).await?;
+    names.check(&material)?;
+    Ok(material)
 }
 
 /// Returns the authority of a new cluster: the configured one, the one that an earlier start
@@ -188,14 +191,21 @@ fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
     Ok(authority)
 }
 
-/// The record of the first administrator's token. A token that does not come from a configured file
-/// is printed, so it is good for only one login.
-fn first_admin_record(token: &Token, configured_file: Option<&Path>) -> TokenRecord {
-    let once = configured_file.is_none();
-    let lifetime_ms = if once {
-        FIRST_LOGIN_MS
-    } else {
-        CONFIGURED_TOKEN_MS
+/// Where the first administrator's token comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TokenOrigin {
+    /// The operator provides it in `admin_token_file`.
+    Configured,
+    /// The leader generates and prints it, so it is good for only one login.
+    Generated,
+}
+
+/// Builds the record under which the replicated state keeps the first administrator's token.
+fn first_admin_record(token: &Token, origin: TokenOrigin) -> TokenRecord {
+    let once = origin == TokenOrigin::Generated;
+    let lifetime_ms = match origin {
+        TokenOrigin::Generated => FIRST_LOGIN_MS,
+        TokenOrigin::Configured => CONFIGURED_TOKEN_MS,
     };
     let purpose = TokenPurpose::Requests {
         role: Role::Admin,
@@ -228,16 +238,17 @@ impl MemberIdentity {
     }
 
     /// Uses the certificates from now on, and saves them for the next start.
-    fn adopt(&self, material: Material) -> Result<(), Fault> {
+    fn use_and_save(&self, material: Material) -> Result<(), Fault> {
         self.keys.replace(material.clone())?;
         material.save(&self.file(CERTIFICATES_FILE))
     }
 
-    /// Adopts a certificate for a new key of this member, issued by itself.
+    /// Creates a new key for this member, certifies it with `authority`, and switches to it.
+    /// `trusted` has the PEM certificates of all authorities that the member accepts.
     fn issue_own_certificate(&self, authority: &Authority, trusted: String) -> Result<(), Fault> {
         let issued =
             CertificateNames::from_config(&self.config)?.certify(self.config.id, authority)?;
-        self.adopt(Material {
+        self.use_and_save(Material {
             trusted,
             always: self.needs_tls(),
             ..issued
@@ -373,12 +384,18 @@ impl MemberIdentity {
                 .is_ok_and(|file| file.len() == 0);
         let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
         if needs_token && self.is_leader() {
-            self.create_admin_token(is_secured).await?;
+            self.levels.require(Level::TWO).await?;
+            if is_secured {
+                self.create_admin_token().await?;
+            } else {
+                self.secure_new_cluster().await?;
+            }
         }
 
         if requires_credentials {
             self.delete_used_admin_token();
-            // Followers seal the dashboard's sessions, but cannot create the key.
+            // Every member needs the vault's key to encrypt the dashboard's session cookies, but
+            // only the leader can create that key.
             if self.is_leader() {
                 self.vault.ensure_key().await?;
             }
@@ -423,7 +440,7 @@ impl MemberIdentity {
         // The certificate is still good, but the settings that are stored with it may have changed.
         let always = self.needs_tls();
         if material.trusted != trusted || material.always != always {
-            self.adopt(Material {
+            self.use_and_save(Material {
                 trusted,
                 always,
                 ..material
@@ -432,63 +449,71 @@ impl MemberIdentity {
         Ok(())
     }
 
-    /// Creates a token for the first administrator. In a new cluster, also makes credentials
-    /// necessary.
-    async fn create_admin_token(&self, is_secured: bool) -> Result<(), Fault> {
-        self.levels.require(Level::TWO).await?;
+    /// Creates and prints a one-time administrator's token in a cluster that is already secured.
+    async fn create_admin_token(&self) -> Result<(), Fault> {
+        let authority_fingerprint = self.issuer()?;
+        let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
+        let change = AccessChange::CreateToken {
+            id: token.id(),
+            token: first_admin_record(&token, TokenOrigin::Generated),
+        };
 
-        // A new cluster also gets its authority, unless the operator provides all certificates.
-        let new_authority = if is_secured || self.config.tls.cert_file.is_some() {
+        // Write the token before the commit, so that a crash cannot lose it.
+        self.write_admin_token(&token)?;
+        self.commit(change).await?;
+        self.delete_new_authority_file();
+        self.print_login_command(&token, authority_fingerprint)
+    }
+
+    /// Commits a new cluster's authority and its first administrator's token. From then on, the
+    /// cluster requires credentials.
+    async fn secure_new_cluster(&self) -> Result<(), Fault> {
+        // The cluster needs no authority if the operator provides all certificates.
+        let authority = if self.config.tls.cert_file.is_some() {
             None
         } else {
             Some(load_or_create_authority(&self.config)?)
         };
-        let pin = match &new_authority {
+        let authority_fingerprint = match &authority {
             Some(authority) => Some(fingerprint(&authority.certificate)?),
             None => self.issuer()?,
         };
 
-        // Only the very first token can come from the configuration.
-        let configured_token_file = if is_secured {
-            None
-        } else {
-            self.config.tls.admin_token_file.as_deref()
-        };
-        let token: Token = match configured_token_file {
-            Some(path) => read(path)?.parse()?,
-            None => Token::new(rand::random(), pin, Vec::new()),
-        };
-        let record = first_admin_record(&token, configured_token_file);
-
-        let id = token.id();
-        let change = if is_secured {
-            AccessChange::CreateToken { id, token: record }
-        } else {
-            let authority = match new_authority {
-                Some(authority) => Some(self.seal(authority).await?),
-                None => None,
-            };
-            AccessChange::Secure {
-                authority,
-                id,
-                token: record,
-                required: true,
+        let (token, origin) = match &self.config.tls.admin_token_file {
+            Some(path) => (read(path)?.parse::<Token>()?, TokenOrigin::Configured),
+            None => {
+                let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
+                (token, TokenOrigin::Generated)
             }
         };
+        let record = first_admin_record(&token, origin);
 
-        if configured_token_file.is_none() {
+        let sealed_authority = match authority {
+            Some(authority) => Some(self.seal(authority).await?),
+            None => None,
+        };
+        let change = AccessChange::Secure {
+            authority: sealed_authority,
+            id: token.id(),
+            token: record,
+            required: true,
+        };
+
+        if origin == TokenOrigin::Generated {
             // Write the token before the commit, so that a crash cannot lose it.
             self.write_admin_token(&token)?;
         }
-
         self.commit(change).await?;
-        // The authority is in the replicated state now.
-        drop(std::fs::remove_file(self.file(NEW_AUTHORITY_FILE)));
-
-        if configured_token_file.is_none() {
-            self.print_login_command(&token, pin)?;
+        self.delete_new_authority_file();
+        if origin == TokenOrigin::Generated {
+            self.print_login_command(&token, authority_fingerprint)?;
         }
         Ok(())
+    }
+
+    /// Deletes the local copy of the authority, which a secured cluster has in its state.
+    fn delete_new_authority_file(&self) {
+        drop(std::fs::remove_file(self.file(NEW_AUTHORITY_FILE)));
     }
 
     fn write_admin_token(&self, token: &Token) -> Result<(), Fault> {

@@ -1,4 +1,8 @@
 //! Checks whether kctl may change a group's plugin configurations now.
+//!
+//! A *group* is the set of nodes that share one Kong configuration. The API runs these checks
+//! before it compares or stores a change. They look only at *staying* nodes, and ignore those that
+//! are leaving the cluster, or that are ephemeral and have gone silent.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +20,8 @@ use crate::views::ViewSources;
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";
 
-/// Rejects a plugin that kctl manages and that some node of the group does not load: with a
-/// configuration of it, that node could not reload or start any more.
+/// Checks that every node of the group loads each of `plugins`, as far as kctl manages them. Kong
+/// can neither reload nor start if it has a configuration of a plugin that it does not load.
 ///
 /// # Errors
 /// `CONFIG_PLUGIN_NOT_EVERYWHERE`, `GROUP_NOT_FOUND`.
@@ -80,7 +84,7 @@ fn is_enabled_on(sources: ViewSources<'_>, node: &NodeId, plugin: &PluginName) -
 /// Whether the node is an ephemeral one that arrived after the install, and whose Kong has not
 /// started yet. Such a node gets the plugin before its Kong starts.
 fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &Plugin) -> bool {
-    // Grants are positions in the log, so they order the two events.
+    // A grant is a position in the Raft log, so the higher grant belongs to the later event.
     let arrived_after_install = node.arrival_grant() > Some(plugin.grant);
     plugin.release.is_some()
         && plugin.target.includes(id)
@@ -147,15 +151,17 @@ pub(crate) fn ensure_not_busy<'a>(
     group: &GroupName,
     plugins: impl Iterator<Item = &'a str>,
 ) -> Result<(), Fault> {
-    let record = sources.state.groups.get(group);
+    let Some(record) = sources.state.groups.get(group) else {
+        return Ok(());
+    };
     for name in plugins {
-        let plugin = record.and_then(|record| {
-            record
-                .plugins
-                .iter()
-                .find(|(known, _)| known.as_str() == name)
-        });
-        if let Some(operation) = plugin.and_then(|(_, plugin)| plugin.operation.as_ref()) {
+        let installed = record
+            .plugins
+            .iter()
+            .find(|(installed_name, _)| installed_name.as_str() == name);
+        if let Some((_, plugin)) = installed
+            && let Some(operation) = &plugin.operation
+        {
             let message =
                 format!("operation {operation} changes {name}, so its configurations have to wait");
             return Err(Fault::new(Code::PLUGIN_BUSY, message)

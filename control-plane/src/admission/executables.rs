@@ -18,6 +18,7 @@ pub(super) fn architectures_of(
 ) -> Vec<Architecture> {
     match state.releases.get(digest) {
         Some(release) => Architecture::all_in(&release.plugin, &release.files),
+        // A dry run uploads no release, so the request lists the architectures.
         None => request
             .architectures
             .iter()
@@ -63,7 +64,7 @@ pub(super) fn ensure_runnable(
             let message = format!("the agent of node {node} is too old for plugins in Go");
             return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade kctl on that node"));
         }
-        // A control plane runs no plugin server.
+        // In Kong's hybrid mode, a Kong with the role control plane does not run the executable.
         if kong.role != KongRole::ControlPlane
             && architectures
                 .iter()

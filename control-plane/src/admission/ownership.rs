@@ -81,9 +81,10 @@ fn ensure_not_bundled(
     Ok(())
 }
 
-/// Whether the node has an unmanaged copy of the plugin, other than one of this very release that
-/// kctl placed. A copy of another release is foreign even if kctl placed it, because a rollback
-/// could not return to a release that the cluster does not know.
+/// Whether the node has a copy of the plugin that the install may not replace without `--replace`.
+///
+/// The only harmless unmanaged copy is one that kctl placed, and that has the very release to be
+/// installed. Any other release is unknown to the cluster, so a rollback could not return to it.
 fn has_foreign_copy(sources: ViewSources<'_>, node: &NodeId, operation: &Operation) -> bool {
     sources
         .unmanaged_plugins(node)

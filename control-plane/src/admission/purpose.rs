@@ -7,7 +7,8 @@
 //! | Fix | goes forward while clients are harmed, or right after a rollback |
 //! | Change | is anything else |
 //!
-//! This implements I24: a change that ends harm waits only where it must.
+//! Clients suffer until a rescue is done. So a rescue changes the harmed nodes first, runs only the
+//! quickest test of the release (*preflight*), and is not rolled back because of bad traffic.
 
 use std::cmp::Ordering;
 
@@ -32,21 +33,37 @@ pub(super) fn assign(
     let (harmed_nodes, other_nodes) = split_by_harm(sources, operation);
     let purpose = classify(sources.state, operation, &harmed_nodes);
 
-    // Members below these feature levels do not know the fields.
-    let policy = &mut operation.policy;
+    // Members below feature level 5 cannot store the purpose. Those below level 3 cannot store the
+    // policy of a rescue either.
     if sources.state.feature_level >= Level::FIVE {
-        policy.purpose = purpose;
+        operation.policy.purpose = purpose;
     }
     if purpose != Purpose::Rescue || sources.state.feature_level < Level::THREE {
         return Ok(());
     }
 
+    relax_policy_for_rescue(operation, requested);
+    if operation.policy.urgent {
+        // Plan the steps again, with the harmed nodes first.
+        let waves = &operation.policy.waves;
+        operation.steps =
+            runbook::install_after(sources.state, &harmed_nodes, &other_nodes, waves)?;
+    }
+    Ok(())
+}
+
+/// Replaces the cautious defaults of the policy. An empty field of `requested` means that the user
+/// made no choice.
+fn relax_policy_for_rescue(operation: &mut Operation, requested: &v1::RolloutPolicy) {
+    let policy = &mut operation.policy;
+
     // Bad traffic must not roll a rescue back, because that would restore the harmful release.
     policy.traffic = policy.traffic.min(TrafficCheck::Report);
 
-    // Nor must a failed node. The exception is the undo of a removal, which has no `previous`
-    // release: it needs every node.
-    if requested.on_failure.is_empty() && operation.previous.is_some() {
+    // A failed node must not roll it back either. The exception is the undo of a removal, which
+    // needs the plugin on every node.
+    let undoes_removal = operation.previous.is_none();
+    if requested.on_failure.is_empty() && !undoes_removal {
         policy.on_failure = OnFailure::Continue;
     }
 
@@ -55,16 +72,11 @@ pub(super) fn assign(
         policy.preflight = Preflight::Parse;
     }
 
-    // Unless the request sets its own pace, the harmed nodes go first.
+    // The rescue is urgent unless the request sets its own pace.
     policy.urgent = requested.waves.is_empty()
         && requested.canary.is_empty()
         && requested.max_parallel.is_empty()
         && requested.pause_after.is_empty();
-    if policy.urgent {
-        operation.steps =
-            runbook::install_after(sources.state, &harmed_nodes, &other_nodes, &policy.waves)?;
-    }
-    Ok(())
 }
 
 /// Applies the table in this module's header.

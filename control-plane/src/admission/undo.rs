@@ -1,12 +1,15 @@
-//! Undo: an install of an earlier revision, which also restores the configurations that the last
-//! removal deleted.
+//! Validates a request to undo a plugin's last change, and builds its operation.
+//!
+//! A *revision* is a numbered entry in the plugin's history: an install, an upgrade or a removal.
+//! An undo installs the release of an earlier revision. It also restores the plugin's
+//! configurations in Kong (*entities*), if the last removal deleted any.
 //!
 //! A running operation locks the plugin. If traffic shows harm to clients, the undo does not fail
 //! on that lock: [`obstacle_to_undo`] says how to get past the operation.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
@@ -18,8 +21,10 @@ use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use crate::views::ViewSources;
 
-/// Finds the revision to restore: number `to`, or with 0 the one before the newest. A removal's own
-/// revision holds what it removed.
+/// The value of `UndoRequest::to` if the user named no revision. Real numbers begin at 1.
+const UNSPECIFIED: u32 = 0;
+
+/// Finds the revision to restore: number `to`, or by default the one before the newest.
 ///
 /// `removal_hint`: the hint for an undo that would have to remove the plugin.
 fn find_revision<'a>(
@@ -33,8 +38,9 @@ fn find_revision<'a>(
             .hint("kctl plugin list")
     })?;
     let found = match to {
-        0 if newest.is_removal() => return Ok(newest),
-        0 => history.iter().rev().nth(1).ok_or_else(|| {
+        // The revision of a removal names the removed release, which is the one to bring back.
+        UNSPECIFIED if newest.is_removal() => return Ok(newest),
+        UNSPECIFIED => history.iter().rev().nth(1).ok_or_else(|| {
             let message = format!(
                 "{plugin} has no revision before {}; only a removal takes its install back",
                 newest.number
@@ -133,8 +139,8 @@ pub(crate) enum Obstacle {
     Ending(OperationId),
 }
 
-/// The operation that an undo aborts. Without visible harm, an undo leaves other people's
-/// operations alone.
+/// Decides how an undo gets past a running operation on its plugin. Returns `None` if there is no
+/// such operation, or if the undo must leave it alone, as it does while traffic shows no harm.
 pub(crate) fn obstacle_to_undo(
     sources: ViewSources<'_>,
     request: &v1::UndoRequest,
@@ -158,33 +164,34 @@ pub(crate) fn obstacle_to_undo(
     }
 
     // An abort only returns to the state before the operation. So it can take the place of the
-    // undo only if the request names no revision (`to` is 0).
-    let is_cause = running.kind == OperationKind::Remove
+    // undo only if the request names no revision.
+    let causes_harm = running.kind == OperationKind::Remove
         || harmed_nodes
             .iter()
             .all(|node| has_loaded_release(sources, node, running));
-    if request.to == 0 && (is_cause || running.phase == Phase::RollingBack) {
+    if request.to == UNSPECIFIED && (causes_harm || running.phase == Phase::RollingBack) {
         return Ok(Some(Obstacle::Harmful(running.id.clone())));
     }
 
-    // An undo that is going to be rejected must abort nothing, so try it on a copy without the
-    // lock.
-    let mut unlocked = sources.state.clone();
-    if let Some(entry) = unlocked
-        .groups
-        .get_mut(&group)
-        .and_then(|group| group.plugins.get_mut(&plugin))
-    {
-        entry.operation = None;
-    }
-    undo(
-        ViewSources {
-            state: &unlocked,
-            ..sources
-        },
-        request,
-    )?;
+    // An undo that is going to be rejected must abort nothing, so validate it first.
+    let unlocked_state = copy_without_lock(sources.state, &group, &plugin);
+    let unlocked_sources = ViewSources {
+        state: &unlocked_state,
+        ..sources
+    };
+    undo(unlocked_sources, request)?;
     Ok(Some(Obstacle::InTheWay(running.id.clone())))
+}
+
+/// Returns a copy of the state in which no operation locks the plugin.
+fn copy_without_lock(state: &ClusterState, group: &GroupName, plugin: &PluginName) -> ClusterState {
+    let mut copy = state.clone();
+    if let Some(group) = copy.groups.get_mut(group)
+        && let Some(plugin) = group.plugins.get_mut(plugin)
+    {
+        plugin.operation = None;
+    }
+    copy
 }
 
 /// Whether the node's Kong already runs the operation's release.
@@ -269,17 +276,22 @@ mod tests {
                 .map(|(kind, number)| revision(number, *kind))
                 .collect()
         };
+        // The revisions of each history have the numbers 4, 5 and 6. `Ok` has the restored number.
         for (kinds, to, expected) in [
-            (&[Install, Upgrade][..], 0, Ok(4)),
-            (&[Install, Upgrade, Upgrade], 0, Ok(5)),
+            (&[Install, Upgrade][..], UNSPECIFIED, Ok(4)),
+            (&[Install, Upgrade, Upgrade], UNSPECIFIED, Ok(5)),
             (&[Install, Upgrade, Upgrade], 4, Ok(4)),
-            (&[Install, Remove], 0, Ok(5)),
-            (&[Remove], 0, Ok(4)),
+            (&[Install, Remove], UNSPECIFIED, Ok(5)),
+            (&[Remove], UNSPECIFIED, Ok(4)),
             (&[Install, Remove], 4, Ok(4)),
-            (&[Install], 0, Err(Code::NOTHING_TO_UNDO)),
-            (&[], 0, Err(Code::NOTHING_TO_UNDO)),
+            (&[Install], UNSPECIFIED, Err(Code::NOTHING_TO_UNDO)),
+            (&[], UNSPECIFIED, Err(Code::NOTHING_TO_UNDO)),
             (&[Install, Upgrade], 3, Err(Code::REVISION_NOT_FOUND)),
-            (&[Install, Remove, Install], 0, Err(Code::UNDO_REMOVES)),
+            (
+                &[Install, Remove, Install],
+                UNSPECIFIED,
+                Err(Code::UNDO_REMOVES),
+            ),
             (&[Install, Remove, Install], 5, Err(Code::UNDO_REMOVES)),
         ] {
             let history = history_from_revision_4(kinds);

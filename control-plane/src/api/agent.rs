@@ -1,8 +1,9 @@
 //! Serves the stream of one node agent.
 //!
-//! One task serves each stream. After the [`handshake`], it puts the agent's reports into the
-//! inventory, and sends the node's spec whenever its hash has changed. Only a leader that a quorum
-//! confirms serves agents; the stream ends when it loses leadership.
+//! One task serves each stream. After the [`handshake`], it stores the agent's reports in the
+//! *inventory*, the leader's in-memory table of nodes. It sends the node's desired state (*spec*)
+//! whenever that changes, in the form for the agent's protocol version (*feature level*). Only a
+//! leader that a quorum confirms serves agents; the stream ends when it loses leadership.
 //!
 //! A leader may serve thousands of agents, so a session must be cheap:
 //!
@@ -44,8 +45,8 @@ use handshake::ConnectedAgent;
 
 /// The interval of heartbeats with few agents.
 const MIN_HEARTBEAT_MS: u32 = 2_000;
-/// The interval with many agents. Two of them fit into an agent's lease for changing Kong's
-/// entities, and into the silence after which a node counts as suspect.
+/// The interval of heartbeats with many agents. It is half of an agent's lease for writing to Kong,
+/// and half of the silence after which a node counts as suspect.
 const MAX_HEARTBEAT_MS: u32 = 5_000;
 /// Most heartbeats a second that the leader wants to receive. They take a few hundredths of a core.
 const MAX_HEARTBEATS_PER_SECOND: u32 = 1_000;
@@ -158,10 +159,18 @@ struct SessionEnded;
 /// The values that the agent got last, so that only changes are sent.
 #[derive(Default)]
 struct LastSent {
-    /// The spec's hash. If the spec releases the node from the cluster, also its generation.
-    spec_key: String,
+    spec: Option<SpecKey>,
     member_urls: Arc<[String]>,
     trusted_authorities: Arc<str>,
+}
+
+/// The parts of a spec that decide whether the agent must get it again.
+#[derive(PartialEq, Eq)]
+struct SpecKey {
+    hash: String,
+    /// The spec's generation, if it lets the node leave the cluster with its plugins. The hash does
+    /// not cover that permission.
+    released_at: Option<u64>,
 }
 
 /// The leader's end of one agent's stream.
@@ -195,7 +204,7 @@ impl AgentStream {
             .borrow()
             .members
             .to_vec();
-        let _gone = self
+        let _agent_may_be_gone = self
             .send(ToAgent::NotLeader(pb::NotLeader { leader, members }))
             .await;
     }
@@ -238,7 +247,7 @@ impl AgentStream {
                     code: fault.code.into(),
                     message: fault.message,
                 };
-                let _gone = self.send(ToAgent::Refused(refused)).await;
+                let _agent_may_be_gone = self.send(ToAgent::Refused(refused)).await;
             }
         }
         None
@@ -283,7 +292,8 @@ impl AgentStream {
         let mut level = None;
 
         loop {
-            // An old agent does not report its feature level, which may only become known later.
+            // The feature level of an old agent may only become known during the session. Then go
+            // through the updates again, because the level decides which ones the agent gets.
             if level.is_none() {
                 level = inventory.with_fleet(|fleet| fleet.level(&node));
                 if level.is_some() {
@@ -349,32 +359,34 @@ impl AgentStream {
         });
         let Some(spec) = spec else {
             // The node has left the cluster, or is recorded as silent.
-            // An ephemeral node that was presumed gone reconnects, and then registers anew.
-            let is_ephemeral = nonce::group(&agent.identity.nonce).is_some();
-            if is_ephemeral {
-                return Err(SessionEnded);
-            }
-            let message = format!("node {node} was decommissioned");
-            let refused = pb::Refused {
-                code: Code::NODE_DECOMMISSIONED.into(),
-                message,
-            };
-            self.send(ToAgent::Refused(refused)).await?;
-            return Err(SessionEnded);
+            return self.end_session_of_absent_node(agent).await;
         };
 
-        // A spec without plugins has the same hash, whether the node is released or not.
-        let hash = spec.hash();
-        let spec_key = if spec.released {
-            format!("{hash} released at {}", spec.generation)
-        } else {
-            hash.clone()
+        let key = SpecKey {
+            hash: spec.hash(),
+            released_at: spec.released.then_some(spec.generation),
         };
-        if spec_key != last_sent.spec_key {
-            self.send_spec(spec, &hash, level).await?;
-            last_sent.spec_key = spec_key;
+        if last_sent.spec.as_ref() != Some(&key) {
+            self.send_spec(spec, &key.hash, level).await?;
+            last_sent.spec = Some(key);
         }
         Ok(())
+    }
+
+    /// Ends the session, and tells the agent of a permanent node that it was decommissioned. An
+    /// ephemeral node was only presumed gone: its agent reconnects and registers anew.
+    async fn end_session_of_absent_node(&self, agent: &ConnectedAgent) -> Result<(), SessionEnded> {
+        // Only the nonce of an ephemeral node names a group.
+        let is_ephemeral = nonce::group(&agent.identity.nonce).is_some();
+        if !is_ephemeral {
+            let node = &agent.handle.node;
+            let refused = pb::Refused {
+                code: Code::NODE_DECOMMISSIONED.into(),
+                message: format!("node {node} was decommissioned"),
+            };
+            self.send(ToAgent::Refused(refused)).await?;
+        }
+        Err(SessionEnded)
     }
 
     /// Sends the spec in the form that an agent of `level` can read.
@@ -390,8 +402,8 @@ impl AgentStream {
                 .await;
         }
 
-        // While it is unknown which build of 0.1.0 the agent runs, it gets both forms. Each build
-        // keeps the first one that it can read.
+        // An agent of kctl 0.1.0 reports no level, and has level 1 or 2 depending on its build.
+        // Send both forms; the agent keeps the first one that it can read.
         let level_one = spec.clone().at_level(Level::ONE);
         let level_two = spec.at_level(Level::TWO);
         self.send(ToAgent::Spec((&level_two).into())).await?;

@@ -20,8 +20,8 @@ use crate::access::{Caller, Privilege, caller};
 use crate::state::Command;
 use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
 
-/// The lifetime of a login's token: as long as nodes may be off, so that its owner still gets in
-/// when they return.
+/// The lifetime of the token that a login yields. Nodes may by default be off for as long, so the
+/// administrator still has access when they return.
 const LOGIN_TTL_MS: u64 = 90 * DAY_MS;
 const DEFAULT_TTL_MS: u64 = 3_600_000;
 const MAX_TTL_MS: u64 = 5 * 365 * DAY_MS;
@@ -29,6 +29,8 @@ const MAX_TTL_MS: u64 = 5 * 365 * DAY_MS;
 const MAX_USES: u32 = 10_000;
 /// Characters of a token's name.
 const MAX_NAME_CHARS: usize = 100;
+/// The reason in the audit log for requests that have no such field.
+const NO_REASON: &str = "";
 
 impl Api {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Fault> {
@@ -50,6 +52,7 @@ impl Api {
         replaces: Option<String>,
         reason: &str,
     ) -> Result<v1::NewToken, Fault> {
+        // A join token carries the members' URLs, so that the new machine knows whom to ask.
         let members = match purpose {
             TokenPurpose::Requests { .. } => Vec::new(),
             TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => {
@@ -58,8 +61,8 @@ impl Api {
                 self.member_urls_leader_first()
             }
         };
-        let pin = self.identity.issuer()?;
-        let token = Token::new(rand::random(), pin, members);
+        let authority_fingerprint = self.identity.issuer()?;
+        let token = Token::new(rand::random(), authority_fingerprint, members);
         let record = TokenRecord::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
         let expires_at = Some(record.expires_at.to_proto());
         let change = match replaces {
@@ -98,8 +101,8 @@ impl Api {
         self.ensure_agents_support_tls()?;
 
         let authority = Authority::new(None)?;
-        let pin = fingerprint(&authority.certificate)?;
-        let token = Token::new(rand::random(), Some(pin), Vec::new());
+        let authority_fingerprint = fingerprint(&authority.certificate)?;
+        let token = Token::new(rand::random(), Some(authority_fingerprint), Vec::new());
         let purpose = TokenPurpose::Requests {
             role: Role::Admin,
             group: None,
@@ -227,6 +230,39 @@ fn redemption_key(request: &v1::CertifyRequest) -> Digest {
     Digest::of(text.as_bytes())
 }
 
+/// Builds the change that counts one use of a join token by `holder`.
+fn build_redemption(
+    token: &Token,
+    holder: Holder,
+    request: v1::CertifyRequest,
+) -> Result<AccessChange, Fault> {
+    let id = token.id();
+    let hash = token.hash();
+    let key = redemption_key(&request);
+
+    // The nonce identifies an agent's installation. It names a group only if the node is
+    // ephemeral, which means that it joins and leaves without approval.
+    if let Subject::Node(node) = holder.subject
+        && let Some(group) = nonce::group(&request.nonce)
+    {
+        let group = request::parse_group(group)?;
+        return Ok(AccessChange::RedeemEphemeral {
+            id,
+            hash,
+            node,
+            group,
+            key,
+        });
+    }
+    Ok(AccessChange::Redeem {
+        id,
+        hash,
+        subject: request.subject,
+        installation: holder.installation,
+        key,
+    })
+}
+
 #[tonic::async_trait]
 impl AuthService for Api {
     /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
@@ -252,8 +288,14 @@ impl AuthService for Api {
             once: false,
         };
         Ok(Response::new(
-            self.mint_token(purpose, "administrator".into(), LOGIN_TTL_MS, Some(id), "")
-                .await?,
+            self.mint_token(
+                purpose,
+                "administrator".into(),
+                LOGIN_TTL_MS,
+                Some(id),
+                NO_REASON,
+            )
+            .await?,
         ))
     }
 
@@ -263,7 +305,7 @@ impl AuthService for Api {
     ) -> Result<Response<v1::LogoutResponse>, Status> {
         self.confirm_leadership().await?;
         if let Privilege::Person { token: (id, _), .. } = caller()?.privilege {
-            self.change_access(AccessChange::RevokeToken { id }, "")
+            self.change_access(AccessChange::RevokeToken { id }, NO_REASON)
                 .await?;
         }
         Ok(Response::new(v1::LogoutResponse {}))
@@ -401,31 +443,10 @@ impl AuthService for Api {
             member @ Subject::Member(_) => member.into(),
         };
 
-        // Issued first, so that a request that cannot be served costs no use.
+        // Issue the certificate first, so that an invalid request does not use up the token.
         let certificate = self.issue_certificate(&holder, &request.request, &request.hosts)?;
-        let key = redemption_key(&request);
-
-        // Only the nonce of an ephemeral node names a group.
-        let change = match (holder.subject, nonce::group(&request.nonce)) {
-            (Subject::Node(node), Some(group)) => {
-                let group = request::parse_group(group)?;
-                AccessChange::RedeemEphemeral {
-                    id,
-                    hash,
-                    node,
-                    group,
-                    key,
-                }
-            }
-            _ => AccessChange::Redeem {
-                id,
-                hash,
-                subject: request.subject,
-                installation: holder.installation,
-                key,
-            },
-        };
-        self.change_access(change, "").await?;
+        let change = build_redemption(&token, holder, request)?;
+        self.change_access(change, NO_REASON).await?;
         Ok(Response::new(certificate))
     }
 
@@ -494,22 +515,22 @@ impl AuthService for Api {
         request: Request<v1::EncryptRequest>,
     ) -> Result<Response<v1::EncryptResponse>, Status> {
         let v1::EncryptRequest { reason, force } = self.accept_as_leader(request).await?;
-        let (is_secured, is_required) = self
+        let (is_secured, requires_credentials) = self
             .consensus
             .with_state(|state| (state.access.is_secured(), state.access.required));
+        // Only the response to the first call has the administrator's token.
         let token = if is_secured {
             String::new()
         } else {
             self.begin_encryption(&reason).await?.to_string()
         };
 
-        // The machines that still lack a certificate.
-        let plain = if is_required {
+        let machines_without_certificate = if requires_credentials {
             Vec::new()
         } else {
             self.machines_without_newest_certificate(force).await?
         };
-        if is_secured && !is_required && plain.is_empty() {
+        if is_secured && !requires_credentials && machines_without_certificate.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }
         let trusted = self
@@ -518,7 +539,7 @@ impl AuthService for Api {
         Ok(Response::new(v1::EncryptResponse {
             token,
             trusted,
-            plain,
+            plain: machines_without_certificate,
         }))
     }
 }

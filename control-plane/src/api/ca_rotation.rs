@@ -39,8 +39,9 @@ impl Api {
         self.levels.require(Level::THREE).await?;
         let next = Authority::from_pem(&request.certificate, request.key.clone())?;
 
-        // A member that cannot get a certificate, or misses the change, would be locked out for
-        // good.
+        // The operator provides the authority. Check that it can certify every member. With
+        // `force` it need not share a root with the current one, so every member must also be up:
+        // a member that misses such a change is locked out for good.
         let members = self.consensus.members();
         let answering_members = self.artifacts.holdings().await;
         for (id, member) in &members {
@@ -82,8 +83,10 @@ impl Api {
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade these agents first"))
     }
 
-    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves
-    /// out disconnected nodes. It leaves out no member: a token cannot bring one back.
+    /// Lists the members and nodes that have not shown a certificate of the newest authority.
+    ///
+    /// `force` leaves out disconnected nodes, which can rejoin with a token. Members are always
+    /// listed, because a member that is locked out cannot rejoin that way.
     pub(super) async fn machines_without_newest_certificate(
         &self,
         force: bool,

@@ -41,7 +41,7 @@ use crate::access::{caller, ensure_group_allowed, ensure_own_node};
 use crate::inventory::AgentRequest;
 use crate::state::ClusterState;
 
-/// A little longer than an agent takes at most.
+/// A little longer than the agent's own time limit for a comparison.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Most nodes that are asked, one after the other, until one answers.
 const MAX_NODES_ASKED: usize = 2;
@@ -104,8 +104,8 @@ fn internal(error: impl std::fmt::Display) -> Fault {
     Fault::new(Code::INTERNAL, error.to_string())
 }
 
-/// Identifies the subject of a sealed set, so that the set of one group cannot pass for that of
-/// another.
+/// The associated data with which a group's set is encrypted (*sealed*). It keeps the set of one
+/// group from being decrypted as that of another.
 pub(super) fn sealing_context(group: &GroupName) -> String {
     format!("{group}/configurations")
 }
@@ -148,7 +148,7 @@ impl Api {
         let mut last_error =
             Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
 
-        // An older agent would compare the secrets.
+        // Agents below feature level 3 do not know `blind`, and would compare the secret values.
         if question.blind
             && let Some(first) = candidates.first()
         {
@@ -172,7 +172,8 @@ impl Api {
                         comparison.problems.is_empty() && !comparison.changes.is_empty();
                     if question.in_files && is_valid_change {
                         let other_nodes = candidates[position + 1..].to_vec();
-                        self.check_files(other_nodes, bytes, &mut answer).await?;
+                        self.add_conflicts_of_other_files(other_nodes, bytes, &mut answer)
+                            .await?;
                     }
                     return Ok(answer);
                 }
@@ -184,9 +185,11 @@ impl Api {
         Err(last_error)
     }
 
-    /// Asks the other nodes too, as each has its own declarative file, and adds their conflicts
-    /// with the user's entries to `answer`. A node that does not answer checks before it writes.
-    async fn check_files(
+    /// Asks the other nodes of a group without a database, where each has its own declarative file.
+    /// Adds a problem to `answer` wherever the change collides with an entry that the user wrote.
+    ///
+    /// A node that does not answer is skipped: its agent repeats the check before it writes.
+    async fn add_conflicts_of_other_files(
         &self,
         nodes: Vec<NodeId>,
         question: Bytes,
@@ -234,27 +237,14 @@ impl Api {
     pub(super) async fn stream_configs(&self, work: pb::ConfigWork) -> Result<Chunks, Fault> {
         self.confirm_leadership().await?;
         ensure_own_node(&caller()?, &work.node)?;
-        let bytes = match work.grant {
+        let bytes = match &work.grant {
             None => self.comparisons.question(work.question, &work.node),
             Some(grant) => {
                 let grant = Grant {
                     index: grant.index,
                     offset: grant.offset,
                 };
-                let task = self
-                    .consensus
-                    .with_state(|state| granted_set(state, &work.node, grant));
-                match task {
-                    None => None,
-                    // The agent only asks whether its grant is still current.
-                    Some(_) if work.confirm => Some(Bytes::new()),
-                    Some((group, set)) => Some(
-                        self.vault
-                            .load_and_unseal(&sealing_context(&group), &set)
-                            .await?
-                            .into(),
-                    ),
-                }
+                self.load_granted_set(&work, grant).await?
             }
         };
 
@@ -267,6 +257,29 @@ impl Api {
         };
 
         Ok(stream_chunks(chunks(&bytes)))
+    }
+
+    /// Loads the set that the node may apply under `grant`; `None` if the grant is out of date.
+    async fn load_granted_set(
+        &self,
+        work: &pb::ConfigWork,
+        grant: Grant,
+    ) -> Result<Option<Bytes>, Fault> {
+        let granted = self
+            .consensus
+            .with_state(|state| granted_set(state, &work.node, grant));
+        let Some((group, digest)) = granted else {
+            return Ok(None);
+        };
+        if work.confirm {
+            // The agent only asks whether its grant is still current, so it needs no content.
+            return Ok(Some(Bytes::new()));
+        }
+        let set = self
+            .vault
+            .load_and_unseal(&sealing_context(&group), &digest)
+            .await?;
+        Ok(Some(set.into()))
     }
 
     /// Serves `AnswerConfigs`, and passes the answer to the handler that waits for it.

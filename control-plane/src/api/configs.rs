@@ -61,7 +61,7 @@ impl ConfigService for Api {
             undo_to: None,
             group: parse_allowed_group(&configs.group)?,
             dry_run: request.dry_run,
-            fingerprint: request.fingerprint.clone(),
+            approved_fingerprint: non_empty(request.fingerprint.clone()),
             base: None,
             check: if request.no_traffic_check {
                 TrafficCheck::Off
@@ -149,7 +149,8 @@ fn history_view(
         newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
     }
 
-    // Until the newest revision is applied, a difference from Kong is not drift.
+    // Drift is a change that was made in Kong without kctl. Until the newest revision is applied,
+    // differences from Kong are expected and do not count.
     let is_applied = configs
         .newest()
         .is_some_and(|revision| revision.applied.is_some());

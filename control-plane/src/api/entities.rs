@@ -1,5 +1,5 @@
 //! Saves the plugin configurations (*entities*) that a removal deletes from Kong, and returns them
-//! when an abort or an undo re-creates them (I9: no entity is deleted before it is saved).
+//! when an abort or an undo re-creates them. No entity is deleted before it is saved.
 //!
 //! The leader seals the entities of `SaveEntities` and stores them beside the artifacts, never in
 //! the log. Members fetch missing ones and delete unreferenced ones after an hour. `FetchEntities`
@@ -42,8 +42,8 @@ pub(super) fn bad_message(message: &str) -> Status {
     Fault::new(Code::BAD_MESSAGE, message).into()
 }
 
-/// Identifies the subject of saved entities, so that those of one plugin cannot pass for those of
-/// another.
+/// The associated data with which entities are encrypted (*sealed*). It keeps the entities of one
+/// plugin from being decrypted as those of another.
 fn sealing_context(operation: &Operation) -> String {
     format!("{}/{}", operation.group, operation.plugin)
 }

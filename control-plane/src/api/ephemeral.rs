@@ -30,6 +30,13 @@ use crate::state::{ClusterState, Command};
 
 const MAX_REPORTED_CHARS: usize = 1100;
 
+/// The desired state (*spec*) with which an ephemeral node starts its Kong.
+struct SpecForBoot {
+    spec: NodeSpec,
+    /// False if this member's state may be out of date; see [`Api::is_current`].
+    is_current: bool,
+}
+
 /// Reduces a text from an agent to one line, of a length that a status can show.
 fn sanitize(reported: &str) -> String {
     reported
@@ -133,15 +140,15 @@ impl Api {
         &self,
         request: &pb::BootRequest,
     ) -> Result<pb::BootSpecResponse, Fault> {
-        let (spec, current) = self.spec_to_boot(request).await?;
+        let SpecForBoot { spec, is_current } = self.authorize_and_build_spec(request).await?;
         Ok(pb::BootSpecResponse {
             spec: Some((&spec).into()),
-            current,
+            current: is_current,
         })
     }
 
     pub(super) async fn boot_artifact(&self, request: &pb::BootRequest) -> Result<Chunks, Fault> {
-        let (spec, _) = self.spec_to_boot(request).await?;
+        let spec = self.authorize_and_build_spec(request).await?.spec;
         let mut releases = spec
             .plugins
             .values()
@@ -168,8 +175,8 @@ impl Api {
     ) -> Result<pb::FailedStartResponse, Fault> {
         self.confirm_leadership().await?;
         let boot = request.boot.unwrap_or_default();
-        // The same credentials that get the group's plugins may report that they do not load.
-        let (spec, _) = self.spec_to_boot(&boot).await?;
+        // A caller may report a failed start if it may fetch the group's plugins.
+        let spec = self.authorize_and_build_spec(&boot).await?.spec;
 
         let pb::Failure { code, message, .. } = request.failure.unwrap_or_default();
         let start = FailedStart {
@@ -197,8 +204,11 @@ impl Api {
         has_leader && !consensus.is_replaying() && consensus.with_state(|state| !state.is_new())
     }
 
-    /// The node's spec, and whether this member [is current](Self::is_current).
-    async fn spec_to_boot(&self, request: &pb::BootRequest) -> Result<(NodeSpec, bool), Fault> {
+    /// Checks the caller's certificate or join token, and computes the spec of its node.
+    async fn authorize_and_build_spec(
+        &self,
+        request: &pb::BootRequest,
+    ) -> Result<SpecForBoot, Fault> {
         let node = NodeId::parse(&request.node)?;
         let group = GroupName::parse(&request.group)?;
         let start = AgentStart {
@@ -207,7 +217,8 @@ impl Api {
         };
         let agent = parse_agent(group, start, &request.ephemeral.clone().unwrap_or_default())?;
 
-        // A node that has its certificate boots without a leader, whatever has become of its token.
+        // Waiting for a new token to reach this member may need a leader. A node that shows its
+        // certificate skips the wait, so it can boot without one.
         let caller = caller()?;
         let needs_token = caller.privilege != Privilege::All && caller.node() != Some(&node);
         if needs_token && let Ok(token) = request.token.parse() {
@@ -226,7 +237,10 @@ impl Api {
                     .hint("start members until a majority runs"));
             }
             ensure_may_boot(state, &node, &agent, &request.token)?;
-            Ok((boot_spec(state, &node, agent), is_current))
+            Ok(SpecForBoot {
+                spec: boot_spec(state, &node, agent),
+                is_current,
+            })
         })
     }
 }

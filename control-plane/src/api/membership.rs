@@ -17,7 +17,7 @@ use kctl_shared::proto::v1::{
 
 use super::{Api, request};
 use crate::membership::controller::with_members;
-use crate::membership::{ensure_quorum_without, levels, successor};
+use crate::membership::{MembershipView, ensure_quorum_without, levels, successor};
 use crate::raft::PEER_TIMEOUTS;
 use crate::state::members::MemberAddress;
 use crate::state::{ClusterState, Command};
@@ -26,6 +26,19 @@ use crate::state::{ClusterState, Command};
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a transfer of leadership; afterwards the old leader continues.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Checks that the member is a voter that the leader can reach.
+fn ensure_can_lead(view: MembershipView<'_>, id: u64) -> Result<(), Fault> {
+    let Some(member) = view.actual.get(&id) else {
+        let message = format!("there is no member {id}");
+        return Err(Fault::new(Code::MEMBER_NOT_FOUND, message).hint("kctl cluster members"));
+    };
+    if !member.voter || member.reachable != Some(true) {
+        let message = format!("member {id} cannot lead: it must be a voter and in reach");
+        return Err(Fault::new(Code::NO_SUCCESSOR, message).hint("kctl cluster members"));
+    }
+    Ok(())
+}
 
 impl Api {
     /// Asks the member at `url` for its id, addresses and feature level.
@@ -48,7 +61,7 @@ impl Api {
         }
     }
 
-    /// Rejects a new member that could not follow the log.
+    /// Rejects a new member whose version of kctl is too old to decode the cluster's log.
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
         let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
@@ -173,18 +186,7 @@ impl Api {
                     .hint("kctl cluster members")
             }),
             Some(id) if id == view.me => Ok(id),
-            Some(id) => match view.actual.get(&id) {
-                None => Err(
-                    Fault::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
-                        .hint("kctl cluster members"),
-                ),
-                Some(member) if !member.voter || member.reachable != Some(true) => {
-                    let message =
-                        format!("member {id} cannot lead: it must be a voter and in reach");
-                    Err(Fault::new(Code::NO_SUCCESSOR, message).hint("kctl cluster members"))
-                }
-                Some(_) => Ok(id),
-            },
+            Some(id) => ensure_can_lead(view, id).map(|()| id),
         })?;
 
         let mut leadership = consensus.watch_leadership();

@@ -1,4 +1,10 @@
-//! API of nodes: reads, approvals, holds, and adopting plugins that were installed without kctl.
+//! The gRPC service for nodes. Besides reads, it has these changes:
+//!
+//! - `Approve` accepts an agent that the leader has rejected.
+//! - `Hold` stops or allows changes on a node, and `Decommission` removes it from the cluster.
+//! - `Reconcile` lets an agent try again to reach its desired state.
+//! - `Collect` uploads a plugin that was installed on a node without this cluster. It is the first
+//!   step of `kctl node adopt`, which puts that plugin under kctl's management.
 
 use std::time::Duration;
 
@@ -45,7 +51,8 @@ impl Api {
 
         let refused = self.inventory.with_fleet(|fleet| fleet.refused.clone());
         if request.all_nodes {
-            // Only the nodes that wait after a restore. All others must be approved by name.
+            // `--all-nodes` covers only agents that were rejected because the cluster was restored
+            // from a backup. All others must be approved by name.
             return Ok(refused
                 .into_iter()
                 .filter(|(_, agent)| agent.why == RejectReason::Epoch)
@@ -82,47 +89,31 @@ impl Api {
         let (copy, digest) = self.find_adoptable_copy(&node, &plugin)?;
 
         // Adoption records one release, so all nodes that have the plugin need the same files.
-        let digests_by_node: Vec<(NodeId, Option<Digest>)> = group_nodes
-            .iter()
-            .filter_map(|id| Some((id.clone(), self.find_unmanaged_copy(id, &plugin)?.digest)))
-            .collect();
-        if let Some((other, _)) = digests_by_node.iter().find(|(_, d)| *d != Some(digest)) {
-            return Err(Fault::new(
-                Code::ADOPT_DIFFERS,
-                format!("{plugin} differs between the nodes {other} and {node}"),
-            )
-            .hint(format!(
-                "install one release on all nodes instead: {}",
-                SuggestedCommand::new("plugin install")
-                    .arg(plugin)
-                    .arg("--replace")
-                    .all_nodes()
-            )));
+        let mut nodes_with_plugin = Vec::new();
+        for other in &group_nodes {
+            let Some(other_copy) = self.find_unmanaged_copy(other, &plugin) else {
+                continue;
+            };
+            if other_copy.digest != Some(digest) {
+                return Err(copies_differ(&plugin, other, &node));
+            }
+            nodes_with_plugin.push(other.to_string());
         }
 
         let version = self.obtain_release(&node, &plugin, digest).await?;
 
+        // The copy has an install method only if kctl placed it, for example with `--local`.
+        let method = copy.placed.as_ref();
         Ok(v1::CollectResponse {
             digest: digest.to_string(),
             version,
             group: group.to_string(),
-            everywhere: digests_by_node.len() == group_nodes.len(),
-            method: copy
-                .placed
-                .as_ref()
-                .map(|method| method.name().to_owned())
-                .unwrap_or_default(),
-            place: copy
-                .placed
-                .as_ref()
-                .map(|method| method.directory().to_owned())
-                .unwrap_or_default(),
-            make: copy.placed.as_ref().is_some_and(Method::uses_make),
+            everywhere: nodes_with_plugin.len() == group_nodes.len(),
+            method: method.map_or("", Method::name).to_owned(),
+            place: method.map_or("", Method::directory).to_owned(),
+            make: method.is_some_and(Method::uses_make),
             set_nginx: copy.set_nginx,
-            nodes: digests_by_node
-                .into_iter()
-                .map(|(id, _)| id.to_string())
-                .collect(),
+            nodes: nodes_with_plugin,
         })
     }
 
@@ -206,6 +197,37 @@ impl Api {
             }
             applied.changed().await.ok()?;
         }
+    }
+}
+
+fn copies_differ(plugin: &PluginName, other: &NodeId, node: &NodeId) -> Fault {
+    let message = format!("{plugin} differs between the nodes {other} and {node}");
+    let install = SuggestedCommand::new("plugin install")
+        .arg(plugin)
+        .arg("--replace")
+        .all_nodes();
+    Fault::new(Code::ADOPT_DIFFERS, message).hint(format!(
+        "install one release on all nodes instead: {install}"
+    ))
+}
+
+fn parse_decommission(request: &v1::DecommissionRequest) -> Result<NodeChange, Fault> {
+    let flags = [request.attested, request.keep_plugins, request.cancel];
+    if flags.into_iter().filter(|is_set| *is_set).count() > 1 {
+        let message = "attested, keep_plugins and cancel exclude each other";
+        return Err(
+            Fault::new(Code::INVALID_REQUEST, message).hint("kctl node decommission --help")
+        );
+    }
+
+    if request.cancel {
+        Ok(NodeChange::Stay)
+    } else if request.keep_plugins {
+        Ok(NodeChange::LeaveWithPlugins)
+    } else {
+        Ok(NodeChange::Decommission {
+            attested: request.attested,
+        })
     }
 }
 
@@ -327,18 +349,7 @@ impl NodeService for Api {
                 .into());
         }
 
-        let change = match (request.attested, request.keep_plugins, request.cancel) {
-            (attested, false, false) => NodeChange::Decommission { attested },
-            (false, true, false) => NodeChange::LeaveWithPlugins,
-            (false, false, true) => NodeChange::Stay,
-            _ => {
-                let fault = Fault::new(
-                    Code::INVALID_REQUEST,
-                    "attested, keep_plugins and cancel exclude each other",
-                );
-                return Err(fault.hint("kctl node decommission --help").into());
-            }
-        };
+        let change = parse_decommission(&request)?;
         Ok(Response::new(
             self.change_nodes(nodes, change, &request.reason, request.dry_run)
                 .await?,

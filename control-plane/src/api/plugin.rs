@@ -79,7 +79,8 @@ impl Api {
             .view(|sources| started_response(sources, &id, note))
     }
 
-    /// Rejects a removal that could not detach the plugin. Returns the preview of a dry run.
+    /// Rejects a removal that could not delete (*detach*) the plugin's configurations in Kong. In a
+    /// dry run, also returns the preview of what the removal would delete.
     pub(super) async fn check_removal(
         &self,
         decision: &Decision,
@@ -114,8 +115,8 @@ impl PluginService for Api {
             .publisher
             .view(|sources| admission::install(sources, &request))?;
 
-        // A dry run uploads nothing, so only the request's architectures show that the release is
-        // in Go. The operation's own warnings would miss this one.
+        // Some warnings apply only to plugins in Go. A dry run uploads no release from which the
+        // language could be read, but only a request for a plugin in Go names architectures.
         let warning = match &decision {
             Decision::Start(plan) if !request.architectures.is_empty() => self
                 .publisher

@@ -21,7 +21,7 @@ use crate::inventory::AgentRequest;
 use crate::state::operation::Operation;
 use crate::views::ViewSources;
 
-/// An agent answers within four seconds, also if it could not look.
+/// An agent answers within four seconds, with an error if its Kong has not responded by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most nodes that are asked, one after the other, until one answers.
 const MAX_NODES_ASKED: usize = 2;
@@ -114,6 +114,7 @@ impl Api {
     /// Describes what a removal would delete: files, and Kong's configurations of the plugin.
     pub(super) async fn preview_removal(&self, operation: &Operation) -> v1::RemovePreview {
         let files = match operation.method {
+            // kctl did not put these files on the nodes, and does not delete them.
             Method::Path { .. } => 0,
             Method::Store | Method::Luarocks { .. } => self.consensus.with_state(|state| {
                 state
@@ -134,22 +135,7 @@ impl Api {
         };
 
         match self.find_references(operation).await {
-            Ok(answers) => {
-                let names: Vec<&str> = answers.iter().map(|(node, _)| node.as_str()).collect();
-                preview.asked = names.join(", ");
-                let in_files = self
-                    .consensus
-                    .with_state(|state| state.has_configs_in_files(&operation.group));
-                preview.references = answers.iter().map(|(_, references)| references.total).sum();
-                let entities = answers.into_iter().flat_map(|(node, references)| {
-                    let declared_in = references.declared_in;
-                    references
-                        .first
-                        .into_iter()
-                        .map(move |row| entity_view(&node, &declared_in, in_files, row))
-                });
-                preview.entities = entities.take(MAX_LISTED_ENTITIES).collect();
-            }
+            Ok(answers) => self.add_answers(&mut preview, operation, answers),
             Err(fault) => {
                 preview.unknown = Some(v1::ErrorView {
                     code: fault.code.into(),
@@ -158,6 +144,31 @@ impl Api {
             }
         }
         preview
+    }
+
+    /// Adds the configurations that the agents found to the preview. It counts all of them, but
+    /// lists at most [`MAX_LISTED_ENTITIES`].
+    fn add_answers(
+        &self,
+        preview: &mut v1::RemovePreview,
+        operation: &Operation,
+        answers: Vec<(NodeId, pb::References)>,
+    ) {
+        let names: Vec<&str> = answers.iter().map(|(node, _)| node.as_str()).collect();
+        preview.asked = names.join(", ");
+        let kctl_writes_files = self
+            .consensus
+            .with_state(|state| state.has_configs_in_files(&operation.group));
+
+        for (node, references) in answers {
+            preview.references += references.total;
+            let free_rows = MAX_LISTED_ENTITIES - preview.entities.len();
+            for reference in references.first.into_iter().take(free_rows) {
+                let view =
+                    entity_view(&node, &references.declared_in, kctl_writes_files, reference);
+                preview.entities.push(view);
+            }
+        }
     }
 
     /// The configurations that refer to the operation's plugin. Asks nodes with an Admin API until
@@ -239,14 +250,14 @@ impl Api {
 }
 
 /// Describes one configuration. `declared_in` is its declarative file, and empty with a database.
-/// `in_files`: kctl manages its entries in the declarative configurations of the group.
 fn entity_view(
     node: &NodeId,
     declared_in: &str,
-    in_files: bool,
+    kctl_writes_files: bool,
     reference: pb::Reference,
 ) -> v1::EntityView {
-    let managed = in_files && reference.tagged && !declared_in.is_empty();
+    // kctl marks its own entries in a declarative file with a tag.
+    let managed = kctl_writes_files && reference.tagged && !declared_in.is_empty();
     let entity = reference.entity.unwrap_or_default();
     // A row in a shared database belongs to no single node.
     let node = if declared_in.is_empty() {

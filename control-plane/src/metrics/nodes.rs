@@ -55,6 +55,19 @@ struct LastCounts {
     errors: BTreeMap<(String, String), u64>,
 }
 
+impl LastCounts {
+    fn from_report(node: &NodeView) -> Self {
+        let mut errors = BTreeMap::new();
+        for ((plugin, version), release) in sum_by_release(node) {
+            errors.insert((plugin.clone(), version.clone()), release.count);
+        }
+        Self {
+            reloads: node.reloads,
+            errors,
+        }
+    }
+}
+
 /// The errors of one release on one node.
 #[derive(Default)]
 struct ReleaseErrors {
@@ -62,13 +75,25 @@ struct ReleaseErrors {
     is_ongoing: bool,
 }
 
-/// Feeds the counters from one view after the other.
+/// Sums the node's errors by plugin and version.
+fn sum_by_release(node: &NodeView) -> BTreeMap<(&String, &String), ReleaseErrors> {
+    let mut releases: BTreeMap<_, ReleaseErrors> = BTreeMap::new();
+    for error in &node.errors {
+        let release = releases.entry((&error.plugin, &error.version)).or_default();
+        release.count += error.count;
+        release.is_ongoing |= error.ongoing;
+    }
+    releases
+}
+
+/// Compares each status view with the previous one, and adds the growth to the counters.
 #[derive(Debug)]
 pub(super) struct Tally {
     counters: NodeCounters,
     nodes: BTreeMap<String, LastCounts>,
-    /// The series that exist.
+    /// The labels of the existing series of `kctl_reloads`.
     groups: BTreeSet<Labels>,
+    /// The labels of the existing series of `kctl_plugin_errors`.
     plugins: BTreeSet<Labels>,
 }
 
@@ -88,43 +113,35 @@ impl Tally {
         // The map is built anew, which forgets the nodes that have gone.
         let mut previous_counts = std::mem::take(&mut self.nodes);
         for node in &view.nodes {
-            let has_current_counts = is_reporting(node);
-            let previous = previous_counts.remove_entry(&node.id);
-            let is_first_report = previous.is_none();
-            if is_first_report && !has_current_counts {
-                // A blank report must not become the baseline for later growth.
-                continue;
+            if let Some((id, mut last)) = previous_counts.remove_entry(&node.id) {
+                if is_reporting(node) {
+                    self.add_growth(node, &mut last);
+                }
+                self.nodes.insert(id, last);
+            } else if is_reporting(node) {
+                // A node's first report only sets the baseline, because its counts may be from
+                // before this member started.
+                self.nodes
+                    .insert(node.id.clone(), LastCounts::from_report(node));
             }
-            let (id, mut last) =
-                previous.unwrap_or_else(|| (node.id.clone(), LastCounts::default()));
-            if has_current_counts {
-                self.count_node(node, &mut last, is_first_report);
-            }
-            self.nodes.insert(id, last);
         }
     }
 
-    /// The first report of a node adds nothing, because its counts may be older than this member.
-    fn count_node(&self, node: &NodeView, last: &mut LastCounts, is_first_report: bool) {
+    /// Adds the node's reloads and errors since `last` to the counters, and updates `last`.
+    fn add_growth(&self, node: &NodeView, last: &mut LastCounts) {
         let reloads = record_growth(&mut last.reloads, node.reloads);
-        if reloads > 0 && !is_first_report {
+        if reloads > 0 {
             self.counters
                 .reloads
                 .get_or_create(&group_labels(&node.group))
                 .inc_by(reloads);
         }
 
-        let mut releases: BTreeMap<_, ReleaseErrors> = BTreeMap::new();
-        for error in &node.errors {
-            let release = releases.entry((&error.plugin, &error.version)).or_default();
-            release.count += error.count;
-            release.is_ongoing |= error.ongoing;
-        }
-        for ((plugin, version), ReleaseErrors { count, is_ongoing }) in releases {
+        for ((plugin, version), ReleaseErrors { count, is_ongoing }) in sum_by_release(node) {
             let key = (plugin.clone(), version.clone());
             let errors = record_growth(last.errors.entry(key).or_default(), count);
-            // An agent that restarts finds old errors in Kong's log again.
-            if errors > 0 && is_ongoing && !is_first_report {
+            // Count only ongoing errors: a restarted agent finds old ones in Kong's log again.
+            if errors > 0 && is_ongoing {
                 self.counters
                     .history
                     .add(&node.group, plugin, version, Timestamp::now(), errors);
@@ -201,6 +218,11 @@ mod tests {
 
     use super::*;
 
+    struct Totals {
+        reloads: u64,
+        errors: u64,
+    }
+
     fn unreported(id: &str) -> NodeView {
         NodeView {
             id: id.into(),
@@ -231,31 +253,73 @@ mod tests {
         let mut old_errors = node("a", 1, 40);
         old_errors.errors[0].ongoing = false;
 
-        for (case, nodes, (expected_reloads, expected_errors)) in [
+        // The rows are successive views. Each has the nodes as `node(id, reloads, errors)`, and the
+        // totals of the counters after that view.
+        for (case, nodes, expected) in [
             (
                 "counts from before the member's start",
                 vec![node("a", 5, 100)],
-                (0, 0),
+                Totals {
+                    reloads: 0,
+                    errors: 0,
+                },
             ),
             (
                 "growth",
                 vec![node("a", 6, 110), node("pod", 0, 0)],
-                (1, 10),
+                Totals {
+                    reloads: 1,
+                    errors: 10,
+                },
             ),
             (
                 "a new leader without reports",
                 vec![unreported("a"), unreported("pod")],
-                (1, 10),
+                Totals {
+                    reloads: 1,
+                    errors: 10,
+                },
             ),
             (
                 "reports to the new leader",
                 vec![node("a", 6, 110), node("pod", 1, 3)],
-                (2, 13),
+                Totals {
+                    reloads: 2,
+                    errors: 13,
+                },
             ),
-            ("a node that went", vec![node("a", 6, 110)], (2, 13)),
-            ("an agent that restarted", vec![node("a", 0, 0)], (2, 13)),
-            ("errors that it read again", vec![old_errors], (3, 13)),
-            ("new errors", vec![node("a", 1, 42)], (3, 15)),
+            (
+                "a node that went",
+                vec![node("a", 6, 110)],
+                Totals {
+                    reloads: 2,
+                    errors: 13,
+                },
+            ),
+            (
+                "an agent that restarted",
+                vec![node("a", 0, 0)],
+                Totals {
+                    reloads: 2,
+                    errors: 13,
+                },
+            ),
+            (
+                "errors that it read again",
+                vec![old_errors],
+                Totals {
+                    reloads: 3,
+                    errors: 13,
+                },
+            ),
+            (
+                "new errors",
+                vec![node("a", 1, 42)],
+                Totals {
+                    reloads: 3,
+                    errors: 15,
+                },
+            ),
         ] {
             let groups = vec![GroupView {
                 name: "eu".into(),
@@ -282,8 +346,8 @@ mod tests {
                 .errors
                 .get(&plugin_labels("eu", "moody"))
                 .map(|counter| counter.get());
-            assert_eq!(reloads, Some(expected_reloads), "{case}");
-            assert_eq!(errors, Some(expected_errors), "{case}");
+            assert_eq!(reloads, Some(expected.reloads), "{case}");
+            assert_eq!(errors, Some(expected.errors), "{case}");
         }
 
         tally.count(&StatusView::default());

@@ -1,4 +1,7 @@
-//! Counts and times operations, their rollbacks, and the steps of nodes.
+//! The Prometheus counters and histograms of operations, their rollbacks, and the steps of nodes.
+//!
+//! [`OperationCounters::count`] is called at each *milestone* of an operation: when a step is over,
+//! when a rollback begins, and when the operation ends.
 
 use kctl_shared::time::Timestamp;
 use prometheus_client::metrics::counter::Counter;

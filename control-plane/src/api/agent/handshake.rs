@@ -117,8 +117,8 @@ impl AgentStream {
         })
     }
 
-    /// Rejects an agent that follows another cluster, or that is ahead of this one (I8: an agent
-    /// never goes back to a lower epoch or generation).
+    /// Rejects an agent that follows another cluster, or that is ahead of this one. An agent must
+    /// never go back to a lower epoch or generation.
     fn check_epoch(
         &self,
         node: &NodeId,
@@ -130,8 +130,9 @@ impl AgentStream {
             (state.epoch, state.generation, is_approved)
         });
 
-        // Epoch 0: the agent never belonged to a cluster, so it joins this one.
-        if hello.epoch != 0 && hello.epoch != epoch && !is_approved {
+        // An agent that never belonged to a cluster sends epoch 0, and may join this one.
+        let follows_other_cluster = hello.epoch != 0 && hello.epoch != epoch;
+        if follows_other_cluster && !is_approved {
             let record = rejected_agent(RejectReason::Epoch, hello, group.clone());
             self.api.inventory.record_rejection(node, record);
             return Err(Fault::new(
@@ -157,8 +158,11 @@ impl AgentStream {
         Ok(())
     }
 
-    /// Rejects an agent that is not the registered one of its node. A new ephemeral node is exempt:
-    /// for it, this returns the command that records its arrival.
+    /// Rejects an agent that is not the registered one of its node, and records the rejection for
+    /// `kctl node approve`.
+    ///
+    /// Returns `None` for the registered agent. A new ephemeral node passes too: for it, this
+    /// returns the command that records its arrival.
     fn check_installation(
         &self,
         node: &NodeId,

@@ -1,8 +1,9 @@
 //! Turns a requested change of plugin configurations into a new revision.
 //!
-//! The leader compares the request with Kong, seals the resulting set, and commits a revision that
-//! refers to it. Agents change Kong afterwards. If another request commits first, all this is
-//! retried.
+//! A *set* holds all configurations that kctl manages in a group, and a *revision* is a numbered
+//! version of it. The leader compares the request with Kong, stores the resulting set in encrypted
+//! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
+//! request commits first, all this is retried.
 
 use kctl_kong_config::{Entry, exchange};
 use kctl_shared::codes::Code;
@@ -23,6 +24,8 @@ use crate::state::operation::{RequestKey, TrafficCheck};
 
 /// How often a request is merged anew when others commit first.
 const MAX_ATTEMPTS: usize = 8;
+/// The revision in a response if nothing was stored. Real numbers begin at 1.
+pub(super) const NO_REVISION: u32 = 0;
 
 /// A validated request for a change.
 #[derive(Clone)]
@@ -34,9 +37,9 @@ pub(super) struct ConfigUpdate {
     /// The revision that an undo restores; 0 is the time before the first one.
     pub undo_to: Option<u32>,
     pub dry_run: bool,
-    /// Identifies the comparison that the user has seen. If it is empty, any comparison is
-    /// accepted.
-    pub fingerprint: String,
+    /// The fingerprint of the comparison (the *plan*) that the user has approved, if any. The
+    /// update fails if the comparison now has another result.
+    pub approved_fingerprint: Option<String>,
     /// The revision that must still be the newest, if any.
     pub base: Option<u32>,
     pub check: TrafficCheck,
@@ -49,27 +52,28 @@ impl Api {
         &self,
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
+        let may_retry = update.approved_fingerprint.is_none();
         for _ in 1..MAX_ATTEMPTS {
             match self.try_apply(update.clone()).await {
-                Err(fault)
-                    if update.fingerprint.is_empty() && fault.code == Code::CONFIG_CHANGED => {}
+                Err(fault) if may_retry && fault.code == Code::CONFIG_CHANGED => {}
                 result => return result,
             }
         }
         self.try_apply(update).await
     }
 
-    /// Makes one attempt. Revision 0 in the response means that nothing was stored.
+    /// Makes one attempt. Stores nothing in a dry run, if nothing changes, or if the comparison
+    /// finds problems.
     pub(super) async fn try_apply(
         &self,
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
         // Recognize a retry first: its own revision may have changed Kong, which would make its
         // plan look out of date.
-        if let Some(known) = self.known_revision(&update.group, &update.key) {
+        if let Some(revision) = self.find_revision_of_request(&update.group, &update.key) {
             return Ok(v1::ConfigsAccepted {
                 comparison: None,
-                revision: known,
+                revision,
             });
         }
 
@@ -92,11 +96,11 @@ impl Api {
             name_entries_in_problems(&mut comparison.problems, &update.request.entries);
         }
 
-        // A viewer may have made the plan, whose fingerprint then leaves out secret values.
-        let is_plan_current = update.fingerprint.is_empty()
-            || update.fingerprint == comparison.fingerprint
-            || update.fingerprint == compared.masked_fingerprint();
-        if !is_plan_current {
+        // If a user with the role viewer made the plan, its fingerprint leaves out secret values.
+        if let Some(approved) = &update.approved_fingerprint
+            && *approved != comparison.fingerprint
+            && *approved != compared.masked_fingerprint()
+        {
             let message = "Kong or its configurations changed since the plan was made";
             return Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message)
                 .hint("make a new plan: kctl config diff"));
@@ -107,11 +111,12 @@ impl Api {
         if update.dry_run || is_unchanged || !comparison.problems.is_empty() {
             return Ok(v1::ConfigsAccepted {
                 comparison: Some(comparison),
-                revision: 0,
+                revision: NO_REVISION,
             });
         }
 
-        // An undo may end harm, so it does not wait for an operation on the plugin.
+        // A running operation on a plugin blocks changes of its configurations. An undo is exempt,
+        // because it may be needed to stop harm to clients.
         if update.undo_to.is_none() {
             let changed = comparison
                 .changes
@@ -178,11 +183,11 @@ impl Api {
             Event::ConfigsSet { revision, .. } => Some(revision),
             _ => None,
         });
-        Ok(revision.unwrap_or_default())
+        Ok(revision.unwrap_or(NO_REVISION))
     }
 
     /// The revision that an earlier try of the same request made.
-    fn known_revision(&self, group: &GroupName, key: &RequestKey) -> Option<u32> {
+    fn find_revision_of_request(&self, group: &GroupName, key: &RequestKey) -> Option<u32> {
         self.consensus.with_state(|state| {
             let revisions = &state.groups.get(group)?.configs.revisions;
             revisions

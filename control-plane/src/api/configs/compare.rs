@@ -3,6 +3,9 @@
 //! The leader loads the group's newest *set*: the configurations that kctl manages there. An agent
 //! merges the request into it, and compares the result with Kong. A *fingerprint* identifies that
 //! comparison, so that a later apply can detect an outdated plan.
+//!
+//! A configuration is *suspended* while its plugin is being installed for the first time, is being
+//! removed, or was removed. It stays in the set, but takes no part in the comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,17 +106,17 @@ impl Api {
             .unwrap_or_default();
         let mut stored = self.load_current_set(&group, newest.as_ref()).await?;
 
-        // Without their plugin, suspended configurations cannot be compared, so they are skipped.
-        let skipped = if list.is_none() {
+        // Hide the suspended configurations from the agent, unless it is asked for a listing.
+        let suspended = if list.is_none() {
             self.take_suspended_entries(&group, &mut stored, &request)
         } else {
             Vec::new()
         };
-        let skipped_ids: BTreeSet<String> = skipped
+        let suspended_ids: BTreeSet<String> = suspended
             .iter()
             .filter_map(|entry| entry.id.clone())
             .collect();
-        stored.owned.retain(|id| !skipped_ids.contains(id));
+        stored.owned.retain(|id| !suspended_ids.contains(id));
 
         // A blind comparison ignores secret values, so that a viewer cannot test guesses of them.
         let blind = !can_read_secrets() && !request.entries.is_empty();
@@ -128,11 +131,11 @@ impl Api {
         };
         let mut answer = self.ask_about_configs(&group, &question).await?;
 
-        // Put the skipped entries into both sets, so that they are kept and do not count as a
+        // Put the suspended entries into both sets, so that they are kept and do not count as a
         // change.
         for set in [&mut answer.set, &mut question.stored] {
-            set.entries.extend(skipped.iter().cloned());
-            set.owned.extend(skipped_ids.iter().cloned());
+            set.entries.extend(suspended.iter().cloned());
+            set.owned.extend(suspended_ids.iter().cloned());
         }
 
         Ok(ComparedRequest {
@@ -211,8 +214,8 @@ impl Api {
         })
     }
 
-    /// Rejects secret fields that their plugins do not have. Accepts those of plugins that are not
-    /// enabled yet, or if no agent can tell.
+    /// Checks that the fields which a user wants to mark as secret exist in their plugins' schemas.
+    /// The check passes if a plugin is not enabled yet, or if no agent answers.
     pub(in crate::api) async fn check_secret_fields(
         &self,
         group: &GroupName,

@@ -19,6 +19,9 @@ use crate::state::ClusterState;
 use crate::state::configs::is_outdated;
 use crate::state::operation::{RequestKey, TrafficCheck};
 
+/// The value of `UndoConfigsRequest::to` if the user named no revision.
+const UNSPECIFIED: u32 = 0;
+
 /// The revision that an undo restores.
 struct UndoTarget {
     /// 0 is the time before the first revision, which has no set.
@@ -52,7 +55,7 @@ impl Api {
             reason,
             undo_to: Some(target.number),
             dry_run: request.dry_run,
-            fingerprint: String::new(),
+            approved_fingerprint: None,
             base: None,
             // An undo is never rolled back: that would restore what a person wants to get rid of.
             check: TrafficCheck::Report,
@@ -87,8 +90,8 @@ impl Api {
             current_set.forget(|entry| is_outdated(record, &entry.name, newest_at));
         });
 
-        // kctl did not create adopted configurations, so it does not delete them either. They go
-        // back to their values from before the adoption.
+        // An adopted configuration existed in Kong before kctl took it over. If that happened after
+        // the target revision, the undo restores its original values instead of deleting it.
         for (id, before_adoption) in current_set.adopted {
             let is_managed = current_set
                 .entries
@@ -117,11 +120,11 @@ impl Api {
     }
 }
 
-/// Finds revision `to`, or with 0 the one before the newest.
+/// Finds revision `to`, or by default the one before the newest.
 fn find_target(state: &ClusterState, group: &GroupName, to: u32) -> Option<UndoTarget> {
     let revisions = &state.groups.get(group)?.configs.revisions;
     let newest = revisions.last()?;
-    if to == 0 && newest.number == 1 {
+    if to == UNSPECIFIED && newest.number == 1 {
         return Some(UndoTarget {
             number: 0,
             set: None,
@@ -131,7 +134,7 @@ fn find_target(state: &ClusterState, group: &GroupName, to: u32) -> Option<UndoT
     }
 
     let revision = match to {
-        0 => revisions.iter().rev().nth(1)?,
+        UNSPECIFIED => revisions.iter().rev().nth(1)?,
         to => revisions.iter().find(|revision| revision.number == to)?,
     };
     Some(UndoTarget {
@@ -144,7 +147,7 @@ fn find_target(state: &ClusterState, group: &GroupName, to: u32) -> Option<UndoT
 
 fn revision_not_found(group: &GroupName, to: u32) -> Fault {
     let message = match to {
-        0 => format!("group {group} has no earlier revision of its configurations"),
+        UNSPECIFIED => format!("group {group} has no earlier revision of its configurations"),
         to => format!(
             "group {group} has no revision {to} of its configurations, or it is no longer kept"
         ),

@@ -15,7 +15,7 @@ use kctl_shared::proto::v1;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
-use super::ConfigUpdate;
+use super::apply::{ConfigUpdate, NO_REVISION};
 use crate::access::{Caller, Privilege};
 use crate::api::Api;
 use crate::state::command::Command;
@@ -41,6 +41,18 @@ fn harmful_revisions(state: &ClusterState) -> BTreeMap<RevisionKey, Failure> {
         }
     }
     revisions
+}
+
+/// Explains why an undo stored no revision: its comparison found a problem, or no difference.
+fn explain_missing_revision(response: v1::ConfigsAccepted) -> Failure {
+    let problems = response.comparison.unwrap_or_default().problems;
+    match problems.into_iter().next() {
+        Some(problem) => Failure::new(Code::parse(&problem.code), problem.message),
+        None => Failure::new(
+            Code::CONFIG_CHANGED,
+            "the former revision does not differ from Kong's configurations",
+        ),
+    }
 }
 
 impl Api {
@@ -99,18 +111,8 @@ impl Api {
         is_last_try: bool,
     ) {
         let failure = match self.undo_revision(group, revision, harm).await {
-            Ok(v1::ConfigsAccepted { revision: 1.., .. }) => return,
-            // Revision 0 means that nothing was stored.
-            Ok(accepted) => match accepted
-                .comparison
-                .and_then(|comparison| comparison.problems.into_iter().next())
-            {
-                Some(problem) => Failure::new(Code::parse(&problem.code), problem.message),
-                None => Failure::new(
-                    Code::CONFIG_CHANGED,
-                    "the former revision does not differ from Kong's configurations",
-                ),
-            },
+            Ok(response) if response.revision == NO_REVISION => explain_missing_revision(response),
+            Ok(_) => return,
             Err(fault) if is_last_try => fault.into(),
             Err(fault) => {
                 return tracing::warn!(

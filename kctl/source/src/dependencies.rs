@@ -6,6 +6,10 @@
 //!    and of the command, and those of `--provided`.
 //! 3. Run the solver of `kctl-rocks`. It does no I/O, so it is called again after each download.
 //! 4. Add the chosen rocks to the plugins that need them.
+//!
+//! A *rock* is a LuaRocks package. A *library* is a rock without a plugin; its modules are packed
+//! into the release of each plugin that needs it. Commands call
+//! [`FetchedSources::add_dependencies`] between fetching and packing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,7 +24,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
 use crate::releases::ClusterReleases;
-use crate::rocks::{self, Rock};
+use crate::rocks::{self, Rock, WantedBy};
 use crate::{FetchedSources, Source};
 
 /// Where the plugins will run.
@@ -62,13 +66,21 @@ struct SolverInput {
     /// One for each plugin.
     roots: Vec<Root>,
     /// The rocks that the command itself brings, by name.
-    own_rocks: Vec<(String, Provider)>,
-    /// Plugin → version.
-    releases: BTreeMap<String, String>,
+    command_rocks: Vec<(String, Provider)>,
+    /// The version that the command packs of each plugin, by the name that it will have in Kong.
+    version_by_plugin: BTreeMap<String, String>,
     /// A source has Lua files beside its plugin, which may be copies of modules of Kong.
     has_modules: bool,
     /// The first dependency that cannot be read. It matters only if kctl resolves them.
     parse_error: Option<Fault>,
+}
+
+/// Whether the solver has to run.
+enum SolverDecision {
+    Run,
+    NothingToResolve,
+    /// The user does not allow downloading these missing rocks, so the nodes must have them.
+    ExpectOnNodes(Vec<String>),
 }
 
 impl SolverInput {
@@ -79,11 +91,12 @@ impl SolverInput {
             label: label.to_owned(),
             version: None,
         };
-        self.own_rocks.push((rock::name(&package.plugin), provider));
+        self.command_rocks
+            .push((rock::name(&package.plugin), provider));
 
         let instance = source.options.choice.instance.clone();
         let name = instance.unwrap_or(package.plugin.to_string());
-        self.releases.insert(name, package.version);
+        self.version_by_plugin.insert(name, package.version);
     }
 }
 
@@ -102,22 +115,29 @@ impl FetchedSources {
         // Ask the cluster only if necessary, so that errors of a simple plugin show at once.
         let has_libraries =
             input.has_modules || input.roots.iter().any(|root| !root.requirements.is_empty());
-        let known = if has_libraries {
+        let target_kongs = if has_libraries {
             destination.kongs().await?
         } else {
             Vec::new()
         };
         for plugin in plugins.iter_mut() {
-            plugin.options.load.kongs.clone_from(&known);
+            plugin.options.load.kongs.clone_from(&target_kongs);
         }
-        let kongs = rocks_of(&known);
+        let kongs = rocks_of(&target_kongs);
 
-        let resolution = if self.may_resolve(&input, &kongs, destination)? {
-            self.resolve(plugins, input, kongs, destination).await?
-        } else {
-            Resolution::default()
+        let resolution = match self.decide_on_solver(&input, &kongs, destination)? {
+            SolverDecision::Run => self.resolve(plugins, input, kongs, destination).await?,
+            SolverDecision::NothingToResolve => Resolution::default(),
+            SolverDecision::ExpectOnNodes(missing) => {
+                // The missing rocks count as if `--provided` named them.
+                let names = missing
+                    .iter()
+                    .map(|name| without_namespace(name).to_owned());
+                self.new_lock.provided.extend(names);
+                Resolution::default()
+            }
         };
-        self.check_lock_is_used()?;
+        self.ensure_all_locked_rocks_are_used()?;
         Ok(resolution)
     }
 
@@ -133,7 +153,7 @@ impl FetchedSources {
             return Err(fault);
         }
 
-        let is_replaced = |plugin: &PluginView| input.releases.contains_key(&plugin.name);
+        let is_replaced = |plugin: &PluginView| input.version_by_plugin.contains_key(&plugin.name);
         let (replaced, installed): (Vec<_>, Vec<_>) = destination
             .plugins()
             .await?
@@ -148,7 +168,7 @@ impl FetchedSources {
         // If the cluster has a release of the same version, the solver must choose its modules. So
         // a repeated install gives the same release, even if a dependency has a newer version now.
         let mut same_version_releases = Vec::new();
-        for (name, version) in &input.releases {
+        for (name, version) in &input.version_by_plugin {
             if let Some(release) = destination.release(name, version).await? {
                 same_version_releases.push(OtherRelease::from(&release));
             }
@@ -192,7 +212,7 @@ impl FetchedSources {
                     plugin.dependencies.push(rock.path.clone());
                 }
             }
-            // An upgrade asks their servers in this order.
+            // Record the libraries in the order of their servers, which a later upgrade reuses.
             plugin.libraries.sort_by_key(|library| {
                 self.servers().all().position(|s| s.label == library.server)
             });
@@ -202,12 +222,13 @@ impl FetchedSources {
     /// Adds one plugin as a root: the dependencies of its rockspec and of the libraries beside it.
     fn add_root(&self, plugin: &Source, input: &mut SolverInput) {
         // Errors of the source are ignored here, because packing reports them.
-        let loaded = plugin
-            .load_options()
-            .ok()
-            .map(|options| plugin.load(&options));
-        let needs_build = matches!(&loaded, Some(Err(e)) if e.code == Code::ROCKSPEC_BUILD_TYPE);
-        let loaded = loaded.and_then(Result::ok);
+        let (loaded, needs_build) = match plugin.load_options() {
+            Ok(options) => match plugin.load(&options) {
+                Ok(loaded) => (Some(loaded), false),
+                Err(error) => (None, error.code == Code::ROCKSPEC_BUILD_TYPE),
+            },
+            Err(_invalid_name) => (None, false),
+        };
 
         let mut label = plugin.path.display().to_string();
         let mut dependencies = Vec::new();
@@ -242,18 +263,21 @@ impl FetchedSources {
                 label: "the command".into(),
                 version: RockVersion::parse(&info.version),
             };
-            let fetched = self.rocks.iter().find(|rock| rock.path == *path);
-            input.own_rocks.push((
-                fetched.map_or(info.name, |rock| rock.entry.full_name()),
-                provider,
-            ));
+            // A downloaded rock may have a namespace, as in `USER/NAME`.
+            let name = match self.rocks.iter().find(|rock| rock.path == *path) {
+                Some(downloaded) => downloaded.entry.full_name(),
+                None => info.name,
+            };
+            input.command_rocks.push((name, provider));
         }
 
-        let mut requirements =
-            rocks::parse_requirements(&label, &dependencies).unwrap_or_else(|fault| {
+        let mut requirements = match rocks::parse_requirements(&label, &dependencies) {
+            Ok(requirements) => requirements,
+            Err(fault) => {
                 input.parse_error.get_or_insert(fault);
                 Vec::new()
-            });
+            }
+        };
         requirements.extend(self.list_named_libraries(plugin));
         input.roots.push(Root {
             label,
@@ -273,38 +297,47 @@ impl FetchedSources {
             .collect()
     }
 
-    /// Whether the solver should run.
+    /// Decides whether the solver runs. This may ask the user.
     ///
     /// kctl resolves the dependencies of a local plugin only with a server that the user named, or
     /// with their consent: the nodes may have them already, and anyone may have published a rock of
     /// that name on the public server.
-    fn may_resolve(
-        &mut self,
+    fn decide_on_solver(
+        &self,
         input: &SolverInput,
         kongs: &[KongRocks],
         destination: &impl Destination,
-    ) -> Result<bool, Fault> {
-        let required = || input.roots.iter().flat_map(|root| &root.requirements);
-        if self.catalog.servers.is_named() || !self.lock.requested.is_empty() {
-            return Ok(required().next().is_some() || input.parse_error.is_some());
+    ) -> Result<SolverDecision, Fault> {
+        let requirements: Vec<&Requirement> = input
+            .roots
+            .iter()
+            .flat_map(|root| &root.requirements)
+            .collect();
+
+        let command_names_rocks = !self.new_lock.requested.is_empty();
+        if self.catalog.servers.is_chosen_by_user() || command_names_rocks {
+            if requirements.is_empty() && input.parse_error.is_none() {
+                return Ok(SolverDecision::NothingToResolve);
+            }
+            return Ok(SolverDecision::Run);
         }
 
         let provided = self.collect_provided(kongs, &[], input);
-        let missing = required().filter(|requirement| !provided.has(requirement));
-        let missing = missing.map(Requirement::full_name).collect::<BTreeSet<_>>();
+        let missing: BTreeSet<String> = requirements
+            .into_iter()
+            .filter(|requirement| !provided.has(requirement))
+            .map(Requirement::full_name)
+            .collect();
         if missing.is_empty() {
-            return Ok(false);
+            return Ok(SolverDecision::NothingToResolve);
         }
 
-        let names: Vec<String> = missing.into_iter().collect();
-        if destination.may_fetch(&names)? {
-            return Ok(true);
+        let missing = Vec::from_iter(missing);
+        if destination.may_fetch(&missing)? {
+            Ok(SolverDecision::Run)
+        } else {
+            Ok(SolverDecision::ExpectOnNodes(missing))
         }
-        // Without consent, the missing rocks count as if `--provided` named them.
-        self.lock
-            .provided
-            .extend(names.iter().map(|name| split_name(name).1.to_owned()));
-        Ok(false)
     }
 
     /// Collects the rocks that need not be packed, each with what provides it.
@@ -315,10 +348,10 @@ impl FetchedSources {
         input: &SolverInput,
     ) -> Provided {
         let mut provided = Provided::from_kongs(kongs);
-        for (plugin, origin) in installed
-            .iter()
-            .filter_map(|plugin| Some((plugin, plugin.origin.as_ref()?)))
-        {
+        for plugin in installed {
+            let Some(origin) = &plugin.origin else {
+                continue;
+            };
             let label = format!("the installed plugin {}", plugin.name);
             provided.set(
                 &origin.rock,
@@ -328,10 +361,10 @@ impl FetchedSources {
                 },
             );
         }
-        for (name, provider) in &input.own_rocks {
+        for (name, provider) in &input.command_rocks {
             provided.set(name, provider.clone());
         }
-        for name in &self.lock.provided {
+        for name in &self.new_lock.provided {
             provided.set(
                 name,
                 Provider {
@@ -379,15 +412,10 @@ impl FetchedSources {
             // Only the modules show whether a version fits the installed plugins.
             let mut rocks = Vec::new();
             for (name, version) in &solution.versions {
-                // The path of dependencies that leads to the rock, for messages.
-                let chain = solution
-                    .needed
-                    .iter()
-                    .find_map(|needed| needed.get(split_name(name).1))
-                    .unwrap_or(name);
+                let chain = find_dependency_chain(&solution, name);
                 let rock = self
                     .catalog
-                    .fetch_with_sources(name, version, chain)
+                    .fetch_with_sources(name, version, WantedBy::Dependencies(chain))
                     .await?;
                 let contents = rock.contents(self.catalog.lua())?;
                 ensure_is_library(&rock, &contents, chain)?;
@@ -421,45 +449,50 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// Names the lock, the dead server or the origin that may be the reason why there is no
-    /// solution.
+    /// Adds a possible cause to the solver's error: the lock, a failed server, or the server that
+    /// an installed rock is tied to.
     fn explain_solver_error(&self, error: NoSolution, knowledge: &Knowledge) -> Fault {
         let NoSolution {
             fault,
             needed_rocks,
         } = error;
-        match (&self.catalog.lock, self.catalog.servers.first_failure()) {
-            (Some(lock), _) if fault.code == Code::ROCK_NOT_FOUND => {
-                lock.mismatch_error(&fault.message)
+        let is_rock_missing = fault.code == Code::ROCK_NOT_FOUND;
+        if let Some(lock) = &self.catalog.lock {
+            if is_rock_missing {
+                return lock.mismatch_error(&fault.message);
             }
-            (Some(lock), _) => Fault {
+            return Fault {
                 message: format!("with {}, {}", lock.label, fault.message),
                 ..fault
-            },
-            (None, Some(down)) if fault.code == Code::ROCK_NOT_FOUND => Fault {
-                message: format!("{}\n  and {}", fault.message, down.message),
-                ..down.clone()
-            },
-            (None, _) if fault.code == Code::ROCK_NOT_FOUND => {
-                match knowledge
-                    .versions
-                    .keys()
-                    .find(|name| needed_rocks.contains(*name))
-                {
-                    Some(name) => self
-                        .catalog
-                        .servers
-                        .mention_origin(&Requirement::any(name), fault),
-                    None => fault,
-                }
-            }
-            (None, _) => fault,
+            };
+        }
+        if !is_rock_missing {
+            return fault;
+        }
+
+        // A server that has failed may have the missing rock.
+        let servers = &self.catalog.servers;
+        if let Some(server_error) = servers.first_failure() {
+            return Fault {
+                message: format!("{}\n  and {}", fault.message, server_error.message),
+                ..server_error.clone()
+            };
+        }
+
+        // For an installed rock, kctl has asked only the server that the rock came from.
+        let missing_rock = knowledge
+            .versions
+            .keys()
+            .find(|name| needed_rocks.contains(*name));
+        match missing_rock {
+            Some(name) => servers.mention_origin(&Requirement::any(name), fault),
+            None => fault,
         }
     }
 
     /// Fails if the lock has a rock that the command did not pack: the release would differ from
     /// the locked one. A bundle may have spare rocks, because it is meant for any Kong.
-    fn check_lock_is_used(&self) -> Result<(), Fault> {
+    fn ensure_all_locked_rocks_are_used(&self) -> Result<(), Fault> {
         let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) else {
             return Ok(());
         };
@@ -477,14 +510,30 @@ impl FetchedSources {
     }
 }
 
+/// Returns `NAME` for both `USER/NAME` and `NAME`.
+fn without_namespace(full_name: &str) -> &str {
+    let (_namespace, name) = split_name(full_name);
+    name
+}
+
+/// The path of dependencies that leads from a plugin to the rock `name`, as text for messages.
+fn find_dependency_chain<'a>(solution: &'a Solution, name: &'a str) -> &'a str {
+    for chain_by_rock in &solution.needed {
+        if let Some(chain) = chain_by_rock.get(without_namespace(name)) {
+            return chain;
+        }
+    }
+    name
+}
+
 /// The needed rocks that neither the solver nor the command supplies.
 fn list_rocks_on_nodes(solution: &Solution, input: &SolverInput) -> Vec<String> {
     let needed: BTreeSet<&String> = solution.needed.iter().flat_map(BTreeMap::keys).collect();
     let packed: BTreeSet<&str> = solution
         .versions
         .keys()
-        .chain(input.own_rocks.iter().map(|(name, _)| name))
-        .map(|name| split_name(name).1)
+        .chain(input.command_rocks.iter().map(|(name, _)| name))
+        .map(|name| without_namespace(name))
         .collect();
     needed
         .into_iter()

@@ -1,6 +1,7 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 //!
-//! This is the first step of packing; dependencies are resolved later.
+//! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. A *rock*
+//! is a LuaRocks package, and a *rockspec* is the file that describes one.
 //!
 //! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
 //!   sources, they are fetched too.
@@ -9,7 +10,7 @@
 //!   noted, because the dependency solver chooses its version later.
 //!
 //! A *lock* lists exact rocks with their digests. Every download must match an existing lock
-//! (`catalog.lock`), and is recorded in a new one (`lock`).
+//! (`catalog.lock`), and is recorded in a new one (`new_lock`).
 
 use std::fs::File;
 use std::io::BufReader;
@@ -25,7 +26,7 @@ use reqwest::Url;
 
 use crate::origins::Origins;
 use crate::rocks::{
-    self, Catalog, LockFile, Offer, PUBLIC_SERVER, PublishedRock, Rock, Server, Servers,
+    self, Catalog, LockFile, Offer, PUBLIC_SERVER, PublishedRock, Rock, Server, Servers, WantedBy,
 };
 use crate::{Host, Options, PluginChoice, Reference, Request, Source, download};
 
@@ -37,12 +38,13 @@ pub struct FetchedSources {
     pub(super) sources: Vec<Source>,
     /// The rocks of the command; after [`Self::add_dependencies`], their dependencies too.
     pub rocks: Vec<Rock>,
-    /// The lock of what was fetched so far, without `rocks`.
-    pub(super) lock: Lock,
+    /// Records what the command fetches. [`Self::lock`] completes it with the entries of `rocks`.
+    pub(super) new_lock: Lock,
     /// Downloads the rocks, and checks them against an existing lock.
     pub(super) catalog: Catalog,
     /// The servers from which the installed rocks came.
     pub(super) origins: Origins,
+    /// The libraries that the command names. The solver chooses their versions later.
     pub(super) libraries: Vec<NamedLibrary>,
     /// Where to write the lock, once the command has succeeded.
     pub lock_path: Option<PathBuf>,
@@ -51,7 +53,8 @@ pub struct FetchedSources {
 /// A library that the command names as a rock.
 #[derive(Debug)]
 pub(super) struct NamedLibrary {
-    /// The path of the source before it on the command line, whose plugin gets the library.
+    /// The source whose plugin gets the library: the one before the library on the command line.
+    /// `None` if no source precedes it, until [`FetchedSources::begin_with_plugin`] has run.
     pub owner: Option<PathBuf>,
     pub requirement: Requirement,
 }
@@ -87,7 +90,7 @@ impl FetchedSources {
         let mut fetched = Self {
             catalog: Catalog::new(Servers::open(&options.servers, host)?),
             origins,
-            lock: Lock::default(),
+            new_lock: Lock::default(),
             lock_path: options.lock.clone(),
             options,
             sources: Vec::new(),
@@ -96,12 +99,13 @@ impl FetchedSources {
         };
         fetched.origins.set_target(&fetched.options.choice);
         fetched
-            .lock
+            .new_lock
             .provided
             .extend(fetched.options.provided.iter().cloned());
         fetched.read_lock(&references)?;
 
         let has_several_sources = references.len() > 1;
+        // `choices` are the plugins that the caller wants from a source, if it has named any.
         for (reference, choices) in references {
             if let Some(choice) = choices.first() {
                 fetched.origins.set_target(choice);
@@ -134,20 +138,13 @@ impl FetchedSources {
     /// Makes a plugin the first source, and gives it the libraries that were named before any
     /// source.
     async fn begin_with_plugin(&mut self) -> Result<(), Fault> {
-        let begins_with_name = self
+        let begins_with_named_library = self
             .libraries
             .first()
             .is_some_and(|library| library.owner.is_none());
         let has_plugin = self.put_plugins_first();
-        if !has_plugin && begins_with_name {
-            // No source is a plugin. Treat the first name as one, so that packing says why it is
-            // not.
-            let first_name = self.libraries.remove(0);
-            let mut libraries = std::mem::take(&mut self.sources).into_iter();
-            self.add_plugin(&first_name.requirement).await?;
-            let first_library = libraries.next();
-            self.sources.extend(libraries);
-            self.sources.extend(first_library);
+        if !has_plugin && begins_with_named_library {
+            self.treat_first_library_as_plugin().await?;
         }
 
         for library in &mut self.libraries {
@@ -158,16 +155,29 @@ impl FetchedSources {
         Ok(())
     }
 
+    /// For a command without any plugin: makes the first named rock the first source, so that
+    /// packing explains why that rock is not a plugin. The former first source moves to the end.
+    async fn treat_first_library_as_plugin(&mut self) -> Result<(), Fault> {
+        let library = self.libraries.remove(0);
+        let mut other_sources = std::mem::take(&mut self.sources);
+        self.add_plugin(&library.requirement).await?;
+        if !other_sources.is_empty() {
+            other_sources.rotate_left(1);
+        }
+        self.sources.extend(other_sources);
+        Ok(())
+    }
+
     pub fn servers(&self) -> &Servers {
         &self.catalog.servers
     }
 
     /// The lock of all that was fetched.
     pub fn lock(&self) -> Lock {
-        let mut lock = self.lock.clone();
+        let mut lock = self.new_lock.clone();
         lock.rocks = self.rocks.iter().map(|rock| rock.entry.clone()).collect();
         lock.rocks.sort_by(|a, b| a.name.cmp(&b.name));
-        // The nodes may have a library that the command names.
+        // A named library is not fetched if the nodes have it, and the lock then leaves it out.
         lock.requested
             .retain(|name| self.rocks.iter().any(|rock| rock.entry.name == *name));
         lock
@@ -181,7 +191,7 @@ impl FetchedSources {
         };
         let label = format!("the lock {}", path.display());
         let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
-        self.lock.provided.extend(lock.provided.iter().cloned());
+        self.new_lock.provided.extend(lock.provided.iter().cloned());
         let file = LockFile {
             label,
             lock,
@@ -198,7 +208,7 @@ impl FetchedSources {
         }
 
         // Unless the user chose servers, use those that the lock was made with.
-        if !self.catalog.servers.is_named() && !locked_rocks.is_empty() {
+        if !self.catalog.servers.is_chosen_by_user() && !locked_rocks.is_empty() {
             let servers = locked_rocks
                 .iter()
                 .map(|rock| Server::parse(&rock.server, Path::new("")))
@@ -226,21 +236,12 @@ impl FetchedSources {
             .await?;
 
         let sha256 = Digest::of(&answer.body);
-        if let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) {
-            let locked = file
-                .lock
-                .downloads
-                .iter()
-                .find(|download| download.url == redacted_url);
-            let locked = locked
-                .ok_or_else(|| file.mismatch_error(&format!("it does not have {redacted_url}")))?;
-            file.check(
-                &format!("the digest of {redacted_url}"),
-                &sha256,
-                &locked.sha256,
-            )?;
+        if let Some(file) = &self.catalog.lock
+            && !file.is_bundled
+        {
+            ensure_download_matches_lock(file, &redacted_url, sha256)?;
         }
-        self.lock.downloads.push(LockedDownload {
+        self.new_lock.downloads.push(LockedDownload {
             url: redacted_url,
             sha256,
         });
@@ -255,7 +256,7 @@ impl FetchedSources {
 
     /// Adds a directory, archive, rockspec or bundle. `server` is where it was downloaded from.
     async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Result<(), FetchError> {
-        // --sha256 is about the first source.
+        // --sha256 applies only to the first source.
         if self.sources.is_empty()
             && let Some(wanted) = self.options.sha256
         {
@@ -326,7 +327,10 @@ impl FetchedSources {
             &std::fs::read(path).map_err(io_error)?,
         )?;
 
-        let rock = self.catalog.fetch_with_sources(&name, &version, "").await?;
+        let rock = self
+            .catalog
+            .fetch_with_sources(&name, &version, WantedBy::Command)
+            .await?;
         let is_plugin = self.sources.is_empty() || self.has_plugin(&rock);
         // It has no origin, because it was not found by its name on a rocks server.
         let published = is_plugin.then(|| PublishedRock {
@@ -381,7 +385,7 @@ impl FetchedSources {
         self.catalog
             .servers
             .replace(vec![Server::bundle(name, directory)]);
-        self.lock.provided.extend(lock.provided.iter().cloned());
+        self.new_lock.provided.extend(lock.provided.iter().cloned());
         self.catalog.lock.get_or_insert(LockFile {
             label,
             lock,
@@ -404,13 +408,13 @@ impl FetchedSources {
             ));
         }
 
-        self.lock.requested.push(wanted.name.clone());
-        // An existing lock names the server itself.
+        self.new_lock.requested.push(wanted.name.clone());
+        // Take an installed rock from the server that it came from, unless a lock names a server.
         if self.catalog.lock.is_none() {
             self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
         }
 
-        if role == RockRole::PluginOrLibrary && !self.is_plugin(&wanted).await? {
+        if role == RockRole::PluginOrLibrary && !self.download_and_detect_plugin(&wanted).await? {
             // The solver chooses its version.
             self.libraries.push(NamedLibrary {
                 owner: self.sources.last().map(|source| source.path.clone()),
@@ -425,10 +429,10 @@ impl FetchedSources {
         let version = self.choose_version(wanted).await?;
         let rock = self
             .catalog
-            .fetch_with_sources(&wanted.full_name(), &version, "")
+            .fetch_with_sources(&wanted.full_name(), &version, WantedBy::Command)
             .await?;
 
-        // --sha256 is about the first source. For a bundle, `add_file` has checked it.
+        // --sha256 applies only to the first source. For a bundle, `add_file` has checked it.
         let is_bundled = rock.server.is_bundle();
         if self.sources.is_empty()
             && !is_bundled
@@ -441,11 +445,13 @@ impl FetchedSources {
         Ok(())
     }
 
+    /// Returns the preferred version of a rock. kctl takes a word for a rock if no such file
+    /// exists, so the errors allow for a mistyped path.
     async fn choose_version(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
         // A mistyped `DIR/NAME` must not fetch an unrelated rock `USER/NAME` from the default
         // server.
         let name = wanted.full_name();
-        let may_be_mistyped_path = wanted.is_any() && !self.catalog.servers.is_named();
+        let may_be_mistyped_path = wanted.is_any() && !self.catalog.servers.is_chosen_by_user();
         if may_be_mistyped_path
             && wanted
                 .namespace
@@ -480,8 +486,8 @@ impl FetchedSources {
     }
 
     /// Downloads the preferred version of a rock to see whether it has a plugin.
-    async fn is_plugin(&mut self, wanted: &Requirement) -> Result<bool, Fault> {
-        // A lock leaves out the libraries that the nodes have.
+    async fn download_and_detect_plugin(&mut self, wanted: &Requirement) -> Result<bool, Fault> {
+        // A rock that the lock does not list counts as a library that the nodes have.
         if let Some(file) = &self.catalog.lock
             && file.lock.rock(&wanted.name).is_none()
         {
@@ -494,10 +500,15 @@ impl FetchedSources {
         if rock.info.needs_build.is_some() {
             return Ok(false);
         }
-        let rock = self.catalog.fetch_with_sources(&name, &version, "").await?;
+        let rock = self
+            .catalog
+            .fetch_with_sources(&name, &version, WantedBy::Command)
+            .await?;
         Ok(self.has_plugin(&rock))
     }
 
+    /// Adds a downloaded rock as a source. `published` is set for a plugin, and has the version and
+    /// the origin that its release gets. It is `None` for a library.
     fn push_rock(&mut self, rock: Rock, published: Option<PublishedRock>) {
         let mut source = self.new_source(rock.path.clone());
         source.is_download = true;
@@ -510,6 +521,15 @@ impl FetchedSources {
         rock.contents(self.catalog.lua())
             .is_ok_and(|contents| !contents.plugins().is_empty())
     }
+}
+
+/// Fails unless the lock lists this URL with this digest.
+fn ensure_download_matches_lock(file: &LockFile, url: &str, sha256: Digest) -> Result<(), Fault> {
+    let downloads = &file.lock.downloads;
+    let Some(locked) = downloads.iter().find(|download| download.url == url) else {
+        return Err(file.mismatch_error(&format!("it does not have {url}")));
+    };
+    file.check(&format!("the digest of {url}"), &sha256, &locked.sha256)
 }
 
 /// Fails unless the command names every rock that the lock was made for. The new lock would lose

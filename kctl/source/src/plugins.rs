@@ -4,7 +4,7 @@
 //! A source without a plugin is a *library*, and is packed with the plugin before it:
 //! `plugin-a lib-1 plugin-b lib-2` gives two releases.
 
-use kctl_package::RockContents;
+use kctl_package::{LoadedPackage, RockContents};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
@@ -25,7 +25,8 @@ impl FetchedSources {
 
         let mut plugins = Vec::new();
         for mut source in self.group_by_plugin(|source| self.contains_plugin(source)) {
-            // A source gives one plugin for each of its choices, and one if it has none.
+            // A choice names one plugin to pack from the source. Without choices, the command's own
+            // options apply.
             if source.choices.is_empty() {
                 plugins.push(source.clone());
             }
@@ -39,11 +40,14 @@ impl FetchedSources {
 
     fn contains_plugin(&self, source: &Source) -> bool {
         let was_added_as_plugin = source.published.is_some() || !source.choices.is_empty();
-        // With these two errors, the source has a plugin, and only needs --name.
-        was_added_as_plugin
-            || self
-                .find_load_error(source)
-                .is_none_or(|code| matches!(code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN))
+        if was_added_as_plugin {
+            return true;
+        }
+        match self.explain_why_no_single_plugin(source) {
+            None => true,
+            // With these two errors, the source has a plugin, and only needs --name.
+            Some(code) => matches!(code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN),
+        }
     }
 
     /// Returns the plugins, each with the libraries after it. The first source is always one.
@@ -63,7 +67,8 @@ impl FetchedSources {
     /// Returns `false` if no source can be a plugin.
     pub(super) fn put_plugins_first(&mut self) -> bool {
         let is_library = |source: &Source| {
-            source.choices.is_empty() && self.find_load_error(source) == Some(Code::NO_PLUGIN_FOUND)
+            source.choices.is_empty()
+                && self.explain_why_no_single_plugin(source) == Some(Code::NO_PLUGIN_FOUND)
         };
         if !self.sources.first().is_some_and(is_library) {
             return !self.sources.is_empty();
@@ -74,7 +79,8 @@ impl FetchedSources {
         for (index, source) in self.sources.iter().enumerate() {
             let mut copy = source.clone();
             if index == 0 {
-                // It was taken for a plugin only because it came first.
+                // `published` marks a rock as a plugin. This library can have that mark only
+                // because it was the first source.
                 copy.published = None;
             }
             if is_library(source) {
@@ -94,27 +100,35 @@ impl FetchedSources {
     }
 
     /// The code that says why the source is not exactly one plugin; `None` if it is one.
-    fn find_load_error(&self, source: &Source) -> Option<Code> {
+    fn explain_why_no_single_plugin(&self, source: &Source) -> Option<Code> {
         let loaded = source.load(&self.options.load);
-
-        // A library may have a `handler.lua` or `schema.lua` too, and then looks like a plugin.
-        // So check whether the files of that plugin are just modules of a library.
-        let is_among_modules = |modules: &[(String, Vec<u8>)]| match &loaded {
-            Ok(loaded) => loaded
-                .package
-                .files
-                .iter()
-                .any(|file| modules.iter().any(|(_, bytes)| *bytes == file.bytes)),
-            Err(error) => error.code == Code::NAME_UNKNOWN,
-        };
-        if !self.options.load.ignore_rockspec
-            && self
-                .library_modules(source)
-                .is_some_and(|modules| is_among_modules(&modules))
-        {
+        if self.is_library_mistaken_for_plugin(source, &loaded) {
             return Some(Code::NO_PLUGIN_FOUND);
         }
         loaded.err().map(|error| error.code)
+    }
+
+    /// A library may have a module `handler.lua` or `schema.lua` too, and then looks like a plugin.
+    /// `loaded` is the result of packing the source as a plugin.
+    fn is_library_mistaken_for_plugin(
+        &self,
+        source: &Source,
+        loaded: &Result<LoadedPackage, Fault>,
+    ) -> bool {
+        if self.options.load.ignore_rockspec {
+            return false;
+        }
+        let Some(modules) = self.library_modules(source) else {
+            return false;
+        };
+        let plugin_files = match loaded {
+            Ok(loaded) => &loaded.package.files,
+            // With `NAME_UNKNOWN`, packing has found the files of a plugin, but no name for it.
+            Err(error) => return error.code == Code::NAME_UNKNOWN,
+        };
+        plugin_files
+            .iter()
+            .any(|file| modules.iter().any(|(_, bytes)| *bytes == file.bytes))
     }
 
     /// The path and content of each module of a library. `None` if the rock may be a plugin: it has

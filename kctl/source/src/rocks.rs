@@ -19,7 +19,7 @@ mod server;
 mod servers;
 
 pub use catalog::{
-    Catalog, PublishedRock, Rock, describe, is_rockspec, origin, parse_requirements,
+    Catalog, PublishedRock, Rock, WantedBy, describe, is_rockspec, origin, parse_requirements,
 };
 pub use lock_file::LockFile;
 pub use server::Server;

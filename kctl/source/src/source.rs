@@ -26,7 +26,7 @@ pub struct Source {
     /// The command named it by a URL or as a rock.
     pub is_download: bool,
     pub options: Options,
-    /// Set for the rock of a server.
+    /// For a plugin from a downloaded rock: the version and the origin that its release gets.
     pub(crate) published: Option<PublishedRock>,
     /// The plugins to pack from it. An empty list means `options.choice`.
     pub(crate) choices: Vec<PluginChoice>,
@@ -41,6 +41,7 @@ pub struct Source {
     go_cache: Rc<RefCell<BTreeMap<Option<PluginName>, GoResult>>>,
 }
 
+/// The result of looking for a plugin in Go. `Ok(None)` means that the source has none.
 type GoResult = Result<Option<LoadedPackage>, Fault>;
 
 /// The options that decide what reading finds.
@@ -127,12 +128,16 @@ impl Source {
 
         let mut loaded = match self.read(&options) {
             Ok(sources) => sources.pack(&options)?,
-            Err(error) => self.load_go_plugin(&error, &options)?.ok_or(error)?,
+            Err(lua_error) => match self.load_go_plugin(&lua_error, &options)? {
+                Some(go_plugin) => go_plugin,
+                None => return Err(lua_error),
+            },
         };
         loaded.package.origin = origin;
         Ok(loaded)
     }
 
+    /// Reads the Lua sources, or returns the cached result for these options.
     fn read(&self, options: &LoadOptions) -> Result<Sources, Fault> {
         let LoadOptions {
             name,
@@ -156,7 +161,8 @@ impl Source {
             .clone()
     }
 
-    /// Looks for executables where the search for Lua has ended with `error`.
+    /// Loads the source as a plugin in Go, if the `error` from reading it as Lua leaves that
+    /// possible. A downloaded rock is always Lua.
     fn load_go_plugin(&self, error: &Fault, options: &LoadOptions) -> GoResult {
         let no_lua_codes = [
             Code::NO_PLUGIN_FOUND,
@@ -173,6 +179,7 @@ impl Source {
             .entry(options.name.clone())
             .or_insert_with(|| go::load(&self.path, options))
             .clone()?;
+        // The cache is keyed by name only, so its entry may have the version of an earlier call.
         if let Some(loaded) = &mut loaded
             && let Some(version) = &options.version
         {

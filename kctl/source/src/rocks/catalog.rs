@@ -3,6 +3,9 @@
 //! A server may have only the rockspec of a version. That is enough for the solver
 //! ([`Catalog::fetch`]); the sources are fetched once it is chosen
 //! ([`Catalog::fetch_with_sources`]).
+//!
+//! A *rock* is a LuaRocks package, and its *rockspec* describes it. A *lock* lists exact versions
+//! with their digests. A *bundle* is an archive of rocks with their lock, and acts as a server.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,10 +32,22 @@ pub struct Catalog {
     pub lock: Option<LockFile>,
     /// By the name that was asked for: `NAME` or `USER/NAME`.
     rocks: BTreeMap<(String, RockVersion), Rock>,
-    /// Created with the first download. The number counts its subdirectories.
-    folder: Option<(TempDir, usize)>,
+    /// The directory of all downloads. The first download creates it.
+    folder: Option<TempDir>,
+    /// How many numbered subdirectories `folder` has.
+    subdirectory_count: usize,
 }
 
+/// Why a rock is fetched. This only changes the wording of errors.
+#[derive(Clone, Copy, Debug)]
+pub enum WantedBy<'a> {
+    /// The command names the rock.
+    Command,
+    /// A plugin needs the rock through this chain of dependencies.
+    Dependencies(&'a str),
+}
+
+/// A downloaded rock.
 #[derive(Clone, Debug)]
 pub struct Rock {
     /// Its name, version, server and digest, as a lock records them.
@@ -85,6 +100,7 @@ impl Catalog {
             lock: None,
             rocks: BTreeMap::new(),
             folder: None,
+            subdirectory_count: 0,
         }
     }
 
@@ -94,12 +110,12 @@ impl Catalog {
 
     /// A new directory that is deleted with the catalog.
     pub fn new_directory(&mut self) -> Result<PathBuf, Fault> {
-        let (folder, count) = match &mut self.folder {
+        let folder = match &mut self.folder {
             Some(folder) => folder,
-            none => none.insert((tempfile::tempdir().map_err(write_error)?, 0)),
+            not_created => not_created.insert(tempfile::tempdir().map_err(write_error)?),
         };
-        *count += 1;
-        let directory = folder.path().join(count.to_string());
+        self.subdirectory_count += 1;
+        let directory = folder.path().join(self.subdirectory_count.to_string());
         std::fs::create_dir(&directory).map_err(write_error)?;
         Ok(directory)
     }
@@ -114,16 +130,15 @@ impl Catalog {
     /// The versions of a rock, the preferred one first.
     pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
         if let Some(file) = &self.lock {
-            // The locks of kctl 0.2 name no namespaces. Their digests show whether the rock is that
-            // user's.
-            let fits = |rock: &&LockedRock| {
-                rock.namespace.is_none() || wanted.matches_name(&rock.full_name())
+            let Some(locked) = file.lock.rock(&wanted.name) else {
+                return Ok(Vec::new());
             };
-            let locked = file.lock.rock(&wanted.name).filter(fits);
-            return Ok(locked
-                .map(|rock| rock.version.clone())
-                .into_iter()
-                .collect());
+            // The locks of kctl 0.2 name no namespaces, so an entry without one matches any
+            // `USER/NAME`. The check of the digest still rejects the rock of another user.
+            if locked.namespace.is_none() || wanted.matches_name(&locked.full_name()) {
+                return Ok(vec![locked.version.clone()]);
+            }
+            return Ok(Vec::new());
         }
         let mut versions = Vec::new();
         for Offer { file, .. } in self.servers.find(wanted).await? {
@@ -159,7 +174,7 @@ impl Catalog {
         self.add(name, offer, &bytes)
     }
 
-    /// Downloads a rock of the lock, which messages call `label`.
+    /// Downloads a rock that the lock lists. `label` is the lock's name in messages.
     ///
     /// The digest identifies a locked rock, so any server may supply it after any failure of
     /// another.
@@ -169,17 +184,12 @@ impl Catalog {
         locked: &LockedRock,
         label: &str,
     ) -> Result<Rock, Fault> {
-        let namespace = split_name(name).0.or(locked.namespace.as_deref());
-        let mut servers: Vec<Server> = self
-            .servers
-            .all()
-            .map(|server| server.with_namespace(namespace))
-            .collect();
-        // Ask the server that the lock names first.
-        servers.sort_by_key(|server| server.label != locked.server);
+        let servers = self.list_servers_for_locked(name, locked);
 
         let mut failures = Vec::<Failure>::new();
-        let mut mismatch = None::<Fault>;
+        let mut digest_error = None::<Fault>;
+        // The lock may know two files: the server's, and the source rock that kctl made of it. Try
+        // each file on each server.
         let files: Vec<RockFile> = locked.files().map(|(file, _)| file).collect();
         for (file, server) in files
             .iter()
@@ -206,29 +216,42 @@ impl Catalog {
                     for failure in &failures {
                         host.report_skipped(&failure.fault.message);
                     }
-                    if mismatch.is_some() {
+                    if digest_error.is_some() {
                         host.report_skipped(&format!("a {file} that differs from {label}"));
                     }
                     return Ok(rock);
                 }
                 Err(fault) if fault.code == Code::SHA256_MISMATCH => {
-                    mismatch.get_or_insert(fault);
+                    digest_error.get_or_insert(fault);
                 }
                 Err(fault) => return Err(fault),
             }
         }
 
         // No server has supplied the rock. A wrong digest is reported before a failed download.
-        let first_failure = failures
-            .into_iter()
-            .next()
-            .map(|Failure { fault, .. }| Fault {
+        if let Some(fault) = digest_error {
+            return Err(fault);
+        }
+        match failures.into_iter().next() {
+            Some(Failure { fault, .. }) => Err(Fault {
                 message: format!("{}; {label} names this file", fault.message),
                 ..fault
-            });
-        Err(mismatch
-            .or(first_failure)
-            .unwrap_or_else(|| Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock")))
+            }),
+            None => Err(Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock")),
+        }
+    }
+
+    /// All servers with the namespace of a locked rock. The server that the lock names comes first.
+    fn list_servers_for_locked(&self, name: &str, locked: &LockedRock) -> Vec<Server> {
+        let (requested_namespace, _) = split_name(name);
+        let namespace = requested_namespace.or(locked.namespace.as_deref());
+        let mut servers: Vec<Server> = self
+            .servers
+            .all()
+            .map(|server| server.with_namespace(namespace))
+            .collect();
+        servers.sort_by_key(|server| server.label != locked.server);
+        servers
     }
 
     /// Checks a downloaded file against the lock and its own rockspec, and stores it as `wanted`.
@@ -245,14 +268,15 @@ impl Catalog {
             let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
             let expected = locked
                 .files()
-                .find(|(known, _)| *known == file)
+                .find(|(locked_file, _)| *locked_file == file)
                 .map_or(locked.sha256, |(_, digest)| digest);
             lock.check(
                 &format!("the digest of {name} from {}", server.address()),
                 &sha256,
                 &expected,
             )?;
-            // Keep the locked server as the origin, or upgrades would come from its substitute.
+            // Upgrades come from the origin. So record the lock's server, even if a bundle or
+            // another server has supplied the file this time.
             if server.is_bundle() || self.servers.all().any(|named| named.label == locked.server) {
                 origin.clone_from(&locked.server);
             }
@@ -268,7 +292,8 @@ impl Catalog {
             return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
                 .hint("tell the publisher, or name another version"));
         }
-        // For a built rock, its files decide and not its rockspec: only native code is an obstacle.
+        // A rock that is built already needs no build, whatever its rockspec says. kctl rejects it
+        // only if it contains native code.
         if file.is_built() {
             info.needs_build = RockContents::read(&path, self.lua())
                 .err()
@@ -296,8 +321,8 @@ impl Catalog {
         Ok(rock)
     }
 
-    /// Like [`Self::fetch`], and follows a rockspec to its sources. `chain` is the path of
-    /// dependencies that leads to the rock, for messages; empty for a rock that the command names.
+    /// Like [`Self::fetch`], but if the server has only a rockspec, this also downloads the sources
+    /// that the rockspec names.
     ///
     /// # Errors
     /// Also `NATIVE_NOT_ALLOWED`, `ROCKSPEC_BUILD_TYPE` and `ROCKSPEC_HOOKS` for a rock that needs
@@ -306,11 +331,11 @@ impl Catalog {
         &mut self,
         name: &str,
         version: &RockVersion,
-        chain: &str,
+        wanted_by: WantedBy<'_>,
     ) -> Result<Rock, Fault> {
         let mut rock = self.fetch(name, version).await?;
         if let Some(obstacle) = &rock.info.needs_build {
-            return Err(needs_build_error(&rock, chain, obstacle));
+            return Err(needs_build_error(&rock, wanted_by, obstacle));
         }
         if !is_rockspec(&rock.path) {
             return Ok(rock);
@@ -360,6 +385,7 @@ impl Catalog {
     }
 }
 
+/// Where a rock came from, in the form that a release records.
 pub fn origin(rock: &LockedRock) -> RockOrigin {
     RockOrigin {
         rock: rock.full_name(),
@@ -408,25 +434,28 @@ pub fn is_rockspec(path: &Path) -> bool {
         .is_some_and(|extension| extension == "rockspec")
 }
 
-/// `chain` is empty for a rock that the command names.
-fn needs_build_error(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
+/// The error for a rock that kctl cannot pack without building it. `obstacle` says why.
+fn needs_build_error(rock: &Rock, wanted_by: WantedBy<'_>, obstacle: &Fault) -> Fault {
     let name = &rock.entry.name;
     let label = rock.label();
-    let hint = match (chain.is_empty(), &obstacle.code) {
-        (true, _) => format!(
+    let hint = match (wanted_by, &obstacle.code) {
+        (WantedBy::Command, _) => format!(
             "get its sources with `luarocks unpack {label}`, then: \
              kctl plugin pack DIR --allow-build"
         ),
-        (false, &Code::NATIVE_NOT_ALLOWED) => format!(
+        (WantedBy::Dependencies(_), &Code::NATIVE_NOT_ALLOWED) => format!(
             "nodes never build anything for kctl: run `luarocks install {label}` on every node \
              or in its image, then add --provided {name}"
         ),
-        (false, _) => format!(
+        (WantedBy::Dependencies(_), _) => format!(
             "build it with `luarocks build --pack-binary-rock {label}` and name that file after \
              the plugin; or install it on every node and add --provided {name}"
         ),
     };
-    let chain = if chain.is_empty() { &label } else { chain };
+    let chain = match wanted_by {
+        WantedBy::Command => label.as_str(),
+        WantedBy::Dependencies(chain) => chain,
+    };
     Fault::new(
         obstacle.code.clone(),
         format!("{chain} needs a build: {}", obstacle.message),

@@ -32,7 +32,8 @@ impl Repository {
         let (scheme, rest) = SCHEMES
             .iter()
             .find_map(|(prefix, scheme)| Some((*scheme, url.strip_prefix(prefix)?)))?;
-        // `git+ssh://git@host:user/repo` is the short form of scp.
+        // In `git+ssh://git@host:user/repo`, no port follows the colon. That is scp's form of an
+        // address, which git accepts only without a scheme.
         let after_colon = rest
             .split('/')
             .next()?
@@ -61,8 +62,11 @@ impl Repository {
         )
     }
 
-    /// Returns the commit, and its files below the directory that LuaRocks expects. If the server
-    /// no longer has the `locked` commit, it returns the commit of the tag or branch.
+    /// Fetches the repository into a temporary directory. Returns the id of the commit and its
+    /// files, with paths that begin with [`Self::directory_name`].
+    ///
+    /// `locked` is the commit that a lock file names. If there is none, or the server no longer has
+    /// it, this takes the tag or branch `reference`.
     pub async fn check_out(
         &self,
         reference: Option<&str>,
@@ -82,7 +86,7 @@ impl Repository {
             None => false,
         };
         if !has_locked_commit && let Err(why) = fetch_shallow(reference).await {
-            // A server of plain files has no shallow fetch.
+            // A server that only serves static files cannot do a shallow fetch. Fetch all then.
             if !why.contains("shallow") {
                 return Err(why);
             }
@@ -144,7 +148,7 @@ impl Repository {
                 "https:http:git:ssh"
             },
         );
-        // Inside a hook, these variables name the user's own repository.
+        // If kctl runs inside a git hook, these variables point to the user's own repository.
         for variable in [
             "GIT_DIR",
             "GIT_WORK_TREE",

@@ -98,32 +98,45 @@ impl Rockspec<'_> {
         ))
     }
 
-    /// The URL as it may be shown, and the content.
+    /// Returns the archive's address without secrets, and its content.
     async fn fetch_archive(&self, http: &Downloader) -> Result<(String, Vec<u8>), Fault> {
-        let text = &self.source.url;
-        let limit = MAX_INNER;
-        if let Some(url) = download::parse_url(text) {
-            self.host.report_download(&download::redact_url(&url));
-            let answer = http.fetch_file(&url, limit).await.map_err(|fault| {
-                let hint = if url.path().ends_with(".git") {
-                    self.bad_url_hint(&url)
-                } else {
-                    fault.hint
-                };
-                Fault::new(fault.code, format!("{}: {}", self.file, fault.message)).hint(hint)
-            })?;
-            if server::is_web_page(&answer) {
-                let redacted_url = download::redact_url(&url);
-                let why = server::describe_web_page(&url, &answer);
-                let message = format!(
-                    "{}: source.url {redacted_url} is no archive: {why}",
-                    self.file
-                );
-                return Err(Fault::new(Code::NOT_AN_ARCHIVE, message).hint(self.bad_url_hint(&url)));
+        match download::parse_url(&self.source.url) {
+            Some(url) => {
+                let archive = self.download_archive(http, &url).await?;
+                Ok((download::redact_url(&url), archive))
             }
-            return Ok((download::redact_url(&url), answer.body));
+            None => {
+                let archive = self.read_archive_at_path(http).await?;
+                Ok((self.source.url.clone(), archive))
+            }
         }
+    }
 
+    async fn download_archive(&self, http: &Downloader, url: &Url) -> Result<Vec<u8>, Fault> {
+        let redacted_url = download::redact_url(url);
+        self.host.report_download(&redacted_url);
+        let answer = http.fetch_file(url, MAX_INNER).await.map_err(|fault| {
+            let hint = if url.path().ends_with(".git") {
+                self.bad_url_hint(url)
+            } else {
+                fault.hint
+            };
+            Fault::new(fault.code, format!("{}: {}", self.file, fault.message)).hint(hint)
+        })?;
+        if server::is_web_page(&answer) {
+            let why = server::describe_web_page(url, &answer);
+            let message = format!(
+                "{}: source.url {redacted_url} is no archive: {why}",
+                self.file
+            );
+            return Err(Fault::new(Code::NOT_AN_ARCHIVE, message).hint(self.bad_url_hint(url)));
+        }
+        Ok(answer.body)
+    }
+
+    /// Reads a `source.url` that is a path. A relative path starts beside the rockspec.
+    async fn read_archive_at_path(&self, http: &Downloader) -> Result<Vec<u8>, Fault> {
+        let text = &self.source.url;
         let path = text.strip_prefix("file://").unwrap_or(text);
         if path.is_empty()
             || path.contains("://")
@@ -131,15 +144,14 @@ impl Rockspec<'_> {
         {
             return Err(self.source_error(&format!("kctl cannot follow source.url {text:?}")));
         }
-        let bytes = match self.server.path() {
-            // kctl's own rockspecs name an archive beside them.
-            None if kctl_rocks::is_name(path) => self.server.fetch_file(http, path, limit).await,
-            _ => server::read_local_file(&self.require_local_directory()?.join(path), limit),
+        let is_http_server = self.server.path().is_none();
+        let result = if is_http_server && kctl_rocks::is_name(path) {
+            // The rockspecs that kctl writes name an archive that is beside them on the server.
+            self.server.fetch_file(http, path, MAX_INNER).await
+        } else {
+            server::read_local_file(&self.require_local_directory()?.join(path), MAX_INNER)
         };
-        Ok((
-            text.clone(),
-            bytes.map_err(|failure| self.source_error(&Fault::from(failure).message))?,
-        ))
+        result.map_err(|failure| self.source_error(&failure.fault.message))
     }
 
     /// What to do about a `source.url` that leads to no file.
@@ -165,14 +177,12 @@ impl Rockspec<'_> {
 
     fn check_md5(&self, url: &str, archive: &[u8]) -> Result<(), Fault> {
         let found = rock::md5(archive);
-        let Some(wanted) = self
-            .source
-            .md5
-            .as_ref()
-            .filter(|md5| !md5.eq_ignore_ascii_case(&found))
-        else {
+        let Some(wanted) = &self.source.md5 else {
             return Ok(());
         };
+        if wanted.eq_ignore_ascii_case(&found) {
+            return Ok(());
+        }
         let message = format!(
             "{url} has the MD5 {found}, but {} names {wanted:?}; nothing was changed",
             self.file
@@ -183,18 +193,15 @@ impl Rockspec<'_> {
 
     /// The name under which LuaRocks looks for the archive in a source rock.
     fn archive_name(&self) -> String {
-        let path = self
-            .source
-            .file
-            .as_deref()
-            .unwrap_or(&self.source.url)
-            .split(['?', '#'])
-            .next();
-        let name = path
-            .and_then(|path| path.rsplit('/').next())
-            .filter(|name| !name.starts_with('.'));
-        let name = name.filter(|name| ENDINGS.iter().any(|ending| name.ends_with(ending)));
-        name.unwrap_or("sources.tar.gz").to_owned()
+        let location = self.source.file.as_deref().unwrap_or(&self.source.url);
+        let without_query = location.split(['?', '#']).next().unwrap_or_default();
+        let name = without_query.rsplit('/').next().unwrap_or_default();
+        let has_known_ending = ENDINGS.iter().any(|ending| name.ends_with(ending));
+        if has_known_ending && !name.starts_with('.') {
+            name.to_owned()
+        } else {
+            "sources.tar.gz".to_owned()
+        }
     }
 
     fn pack(&self, mut files: Vec<(String, Vec<u8>)>) -> Result<Vec<u8>, Fault> {

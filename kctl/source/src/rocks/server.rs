@@ -1,6 +1,9 @@
 //! Reads manifests and files from one rocks server, which is a directory on disk or behind HTTP.
 //!
 //! Servers answer in many ways for a file that they lack, so each failure gets a [`FailureKind`].
+//!
+//! A *manifest* is the file in which a server lists its rocks. A *bundle* is an archive of rocks;
+//! once unpacked, it is read like a directory. [`super::servers`] chooses which server to ask.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -184,7 +187,8 @@ impl Server {
                 if worst.kind == FailureKind::Missing {
                     return Err(failure);
                 }
-                // The server has refused an earlier request, so it must not pass for a dead mirror.
+                // The server has refused an earlier request. Report that refusal, because the
+                // caller may skip a server that is only down.
                 return Err(FailureKind::Refused.of(worst.fault));
             }
             if failure.kind > worst.kind {
@@ -195,17 +199,28 @@ impl Server {
     }
 
     async fn read_manifest(&self, http: &Downloader, name: &str) -> Result<Manifest, Failure> {
-        let invalid =
-            |why: String| self.manifest_error(http, &format!("{name} is no manifest: {why}"));
-        let url = match &self.location {
-            Location::Http(base) => join(base, &self.relative_path(name)),
-            Location::Directory(path) | Location::Bundle(path) => {
-                let bytes = read_local_file(&path.join(self.relative_path(name)), MAX_MANIFEST)?;
-                return Manifest::parse(&bytes)
-                    .map_err(|why| FailureKind::Refused.of(invalid(why)));
+        let relative_path = self.relative_path(name);
+        match &self.location {
+            Location::Http(base) => {
+                self.download_manifest(http, name, join(base, &relative_path))
+                    .await
             }
-        };
+            Location::Directory(path) | Location::Bundle(path) => {
+                let bytes = read_local_file(&path.join(relative_path), MAX_MANIFEST)?;
+                Manifest::parse(&bytes).map_err(|why| {
+                    FailureKind::Refused.of(self.not_a_manifest_error(http, name, &why))
+                })
+            }
+        }
+    }
 
+    /// Downloads the manifest `name` from `url`, unless the server confirms the cached copy.
+    async fn download_manifest(
+        &self,
+        http: &Downloader,
+        name: &str,
+        url: Url,
+    ) -> Result<Manifest, Failure> {
         let cached = cache::read(&url);
         let conditions = cached
             .as_ref()
@@ -213,7 +228,8 @@ impl Server {
             .unwrap_or_default();
         let mut answer = http.get(&url, conditions, MAX_MANIFEST).await?;
         if answer.status == StatusCode::NOT_MODIFIED {
-            // After a redirect, a login page may have confirmed the copy.
+            // Trust a 304 only from the manifest's own URL. After a redirect, it may come from a
+            // login page.
             if answer.url == url
                 && let Some(cached) = cached
                 && let Ok(manifest) = Manifest::parse(&cached.body)
@@ -226,9 +242,11 @@ impl Server {
         ensure_success(&url, &answer)?;
         let manifest = Manifest::parse(&answer.body).map_err(|why| {
             if is_web_page(&answer) {
-                classify_web_page(&url, &answer).of(invalid(describe_web_page(&url, &answer)))
+                let fault =
+                    self.not_a_manifest_error(http, name, &describe_web_page(&url, &answer));
+                classify_web_page(&url, &answer).of(fault)
             } else {
-                FailureKind::Refused.of(invalid(why))
+                FailureKind::Refused.of(self.not_a_manifest_error(http, name, &why))
             }
         })?;
         cache::write(&url, &answer);
@@ -271,6 +289,10 @@ impl Server {
         absent.is_err_and(|absent| absent.kind == FailureKind::Unclear)
     }
 
+    fn not_a_manifest_error(&self, http: &Downloader, name: &str, why: &str) -> Fault {
+        self.manifest_error(http, &format!("{name} is no manifest: {why}"))
+    }
+
     fn manifest_error(&self, http: &Downloader, why: &str) -> Fault {
         let hint = match &self.location {
             _ if self.has_credentials(http) => {
@@ -294,7 +316,7 @@ impl Server {
     }
 }
 
-/// Names of files are plain, so they need no escapes.
+/// Appends a file name to the server's URL. These names have no characters that need escapes.
 fn join(base: &Url, name: &str) -> Url {
     let mut url = base.clone();
     url.set_path(&format!("{}{name}", base.path()));
@@ -331,7 +353,7 @@ fn ensure_success(url: &Url, answer: &Answer) -> Result<(), Failure> {
     Err(kind.of(download::status_error(url, answer.status)))
 }
 
-/// No file of a rocks server begins like HTML.
+/// Whether the answer looks like HTML. No rock, rockspec or manifest begins with `<`.
 pub(super) fn is_web_page(answer: &Answer) -> bool {
     let body = answer
         .body
@@ -340,7 +362,8 @@ pub(super) fn is_web_page(answer: &Answer) -> bool {
     body.trim_ascii_start().starts_with(b"<")
 }
 
-/// A page behind a redirect asks for a login.
+/// Classifies a web page that came in place of a file. After a redirect, kctl takes it for a login
+/// page. Without a redirect, it may also be the server's page for missing files.
 fn classify_web_page(url: &Url, answer: &Answer) -> FailureKind {
     if answer.url == *url {
         FailureKind::Unclear

@@ -7,6 +7,8 @@
 //! - A rock's *origin* is the server from which it was installed.
 //! - Its *route* is the list of servers to ask for it, in order: its origin alone, else all.
 //! - An *offer* is one file of the rock on one server.
+//! - A *manifest* is the file in which a server lists its rocks.
+//! - A *namespace* is the part of a server that has the rocks of one user, as in `USER/NAME`.
 //!
 //! A lookup downloads the manifests along the route, each into an [`Index`], and collects the
 //! offers from them. A failed server ends the route, unless [`super::fallback`] allows skipping it.
@@ -145,8 +147,9 @@ impl Servers {
         })
     }
 
-    /// Whether the user chose the servers.
-    pub fn is_named(&self) -> bool {
+    /// Whether the user chose the servers, directly or through a lock, a bundle or an installed
+    /// release. Otherwise the list has only the public server, as the default.
+    pub fn is_chosen_by_user(&self) -> bool {
         self.list_source != ListSource::Default
     }
 
@@ -184,7 +187,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Makes [`Self::pin_to_origin`] ignore this name.
+    /// Lets this rock come from any server of the list. The empty pin restricts nothing, and a
+    /// later [`Self::pin_to_origin`] does not replace it.
     pub fn ignore_origin(&mut self, name: &str) {
         self.origins
             .insert(name.to_owned(), PinnedOrigin::default());
@@ -204,13 +208,13 @@ impl Servers {
         plugin_origin: &RockOrigin,
         libraries: &[RockOrigin],
     ) -> Result<(), Fault> {
-        let mut list = if self.is_named() {
+        let mut list = if self.is_chosen_by_user() {
             self.list.clone()
         } else {
             Vec::new()
         };
 
-        // The plugin's own private server must come before the public one.
+        // If the plugin came from a private server, ask that server before the public one.
         let plugin_server = server_of(plugin_origin)?;
         let is_before_public = list
             .iter()
@@ -258,21 +262,12 @@ impl Servers {
     /// yet, or after a failed server that must not be skipped.
     fn walk_route(&self, wanted: &Requirement) -> RouteWalk<'_> {
         let mut walk = RouteWalk::default();
-        let mut route = self.route(wanted).into_iter();
-        loop {
-            let next = route.next();
-            // Whether a failed server may be skipped depends on the next one, so check at each
-            // step.
-            walk.blocking_error = walk.failures.iter().find_map(|(failed, failure)| {
-                failure.forbid_fallback(&self.http, failed, next.as_ref())
-            });
+        for server in self.route(wanted) {
+            // Whether a failed server may be skipped depends on the server that would replace it.
+            walk.blocking_error = self.find_blocking_error(&walk.failures, Some(&server));
             if walk.blocking_error.is_some() {
                 return walk;
             }
-
-            let Some(server) = next else {
-                return walk;
-            };
             let Some(index) = self.indexes.get(&server.address()) else {
                 return RouteWalk {
                     next_unread: Some(server),
@@ -286,12 +281,26 @@ impl Servers {
                 walk.failures.push((server, failure));
             }
         }
+        walk.blocking_error = self.find_blocking_error(&walk.failures, None);
+        walk
+    }
+
+    /// Returns the error of the first failed server that kctl must not skip in favour of `next`. At
+    /// the end of the route, `next` is `None`.
+    fn find_blocking_error(
+        &self,
+        failures: &[(Server, &Failure)],
+        next: Option<&Server>,
+    ) -> Option<Fault> {
+        failures
+            .iter()
+            .find_map(|(failed, failure)| failure.forbid_fallback(&self.http, failed, next))
     }
 
     /// Reads the manifests that may list a rock. Fails if it can read no manifest.
     async fn load_manifests(&mut self, wanted: &Requirement) -> Result<(), Fault> {
         // An unreadable configuration may name private servers, so do not use the public one.
-        if !self.is_named()
+        if !self.is_chosen_by_user()
             && let Some(fault) = &self.config_error
         {
             return Err(fault.clone());
@@ -302,13 +311,15 @@ impl Servers {
         }
 
         let walk = self.walk_route(wanted);
-        let first_failure = walk
-            .failures
-            .first()
-            .map(|(_, failure)| failure.fault.clone());
-        match walk.blocking_error.or(first_failure) {
-            Some(fault) if walk.manifests.is_empty() => Err(self.mention_origin(wanted, fault)),
-            _ => Ok(()),
+        if !walk.manifests.is_empty() {
+            return Ok(());
+        }
+        if let Some(fault) = walk.blocking_error {
+            return Err(self.mention_origin(wanted, fault));
+        }
+        match walk.failures.first() {
+            Some((_, failure)) => Err(self.mention_origin(wanted, failure.fault.clone())),
+            None => Ok(()),
         }
     }
 
@@ -320,7 +331,7 @@ impl Servers {
         }
     }
 
-    /// Says why kctl asked only one server for a rock.
+    /// If the rock is pinned to its origin, adds to `fault` why kctl asked only that server.
     pub fn mention_origin(&self, wanted: &Requirement, mut fault: Fault) -> Fault {
         if let Some(server) = self
             .find_origin(wanted)
@@ -383,8 +394,8 @@ impl Servers {
         Ok(found)
     }
 
-    /// Like [`Self::offers`], but looks beyond a server's manifest for Lua 5.1 before it goes on to
-    /// the next server.
+    /// Downloads manifests, and returns the offers of a rock. If a server's manifest for Lua 5.1
+    /// has no matching version, this searches the rest of that server before the next one.
     ///
     /// # Errors
     /// That of a server which may have the rock, and which kctl must not skip.
@@ -393,7 +404,7 @@ impl Servers {
         self.collect_offers(wanted)
     }
 
-    /// The files of a rock for all versions of Lua.
+    /// Like [`Self::find`], but searches every server in full, even after a match.
     pub async fn find_all(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
         self.fill_indexes(wanted, SearchDepth::AllServers).await?;
         self.collect_offers(wanted)
@@ -465,7 +476,7 @@ impl Servers {
         plugin: &str,
         is_installed: bool,
     ) -> Result<Option<RockOrigin>, Fault> {
-        if !self.is_named() {
+        if !self.is_chosen_by_user() {
             return Ok(None);
         }
         let usual_names = ["kong-plugin-", "", "kong-"]

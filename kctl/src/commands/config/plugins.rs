@@ -2,6 +2,10 @@
 //!
 //! An entry there has a name, and may have a version and a source. The entries that the group does
 //! not satisfy are sorted into requests, which are then resolved as by `kctl plugin install`.
+//!
+//! A decK file is Kong's declarative configuration. A source is a path, a URL or a *rock* (a
+//! LuaRocks package). A *bundle* is an archive of rocks, and must be the first source of its
+//! request.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -49,6 +53,34 @@ impl Install {
 struct EntryBatch<'a> {
     entries: Vec<&'a PluginRequirement>,
     request: Request,
+}
+
+impl<'a> EntryBatch<'a> {
+    fn new(servers: &[String]) -> Self {
+        let options = Options {
+            servers: servers.to_vec(),
+            ..Options::default()
+        };
+        Self {
+            entries: Vec::new(),
+            request: Request::new(options, Vec::new()),
+        }
+    }
+
+    /// Adds an entry whose plugin comes from `reference`.
+    fn add(&mut self, entry: &'a PluginRequirement, reference: Reference) {
+        let name = match &reference {
+            // The entry names the rock. The plugin inside it may have another name.
+            Reference::Rock(rock) if rock.name == entry.name => None,
+            _ => Some(entry.name.clone()),
+        };
+        let choice = PluginChoice {
+            name,
+            ..PluginChoice::default()
+        };
+        self.request.add(reference, Some(choice));
+        self.entries.push(entry);
+    }
 }
 
 /// The plugins that the cluster lacks, or has in another version: as lines of a plan, and packed
@@ -104,7 +136,8 @@ pub async fn resolve_missing(
     Ok((installs, resolved))
 }
 
-/// Finds the entry that asked for `package`, by the name of the plugin or of its rock.
+/// Finds the entry that asked for `package`, by the name of the plugin or of its rock. Falls back
+/// on the first entry.
 fn find_entry<'a>(entries: &[&'a PluginRequirement], package: &Package) -> &'a PluginRequirement {
     let by_name = entries
         .iter()
@@ -124,11 +157,7 @@ async fn batch_missing_entries<'a>(
     installed: &[PluginView],
     servers: &[String],
 ) -> Outcome<Vec<EntryBatch<'a>>> {
-    let options = Options {
-        servers: servers.to_vec(),
-        ..Options::default()
-    };
-    let mut batches = Vec::new();
+    let mut batches: Vec<EntryBatch<'a>> = Vec::new();
     // The position in `batches` of the shared request, once it exists.
     let mut shared_index = None;
     let mut shared_rocks = BTreeMap::new();
@@ -146,49 +175,39 @@ async fn batch_missing_entries<'a>(
         };
         let reference = build_reference(entry, found_rock.as_ref())?;
 
-        // An index past the end starts a new batch.
-        let index = if joins_shared_request(&reference, &mut shared_rocks, servers)? {
-            *shared_index.get_or_insert(batches.len())
-        } else {
-            batches.len()
+        let is_shared = try_join_shared_request(&reference, &mut shared_rocks, servers)?;
+        let index: usize = match shared_index {
+            Some(index) if is_shared => index,
+            _ => {
+                batches.push(EntryBatch::new(servers));
+                batches.len() - 1
+            }
         };
-        if index == batches.len() {
-            batches.push(EntryBatch {
-                entries: Vec::new(),
-                request: Request::new(options.clone(), Vec::new()),
-            });
+        if is_shared {
+            shared_index = Some(index);
         }
-        let batch = &mut batches[index];
 
-        let name = match &reference {
-            // The entry has the name of the rock, whose plugin may have another.
-            Reference::Rock(rock) if rock.name == entry.name => None,
-            _ => Some(entry.name.clone()),
-        };
-        let choice = PluginChoice {
-            name,
-            ..PluginChoice::default()
-        };
-        batch.request.add(reference, Some(choice));
+        let batch = &mut batches[index];
+        batch.add(entry, reference);
+        // The upgrade of an installed plugin must come from the server on which its rock was found.
         if installed_plugin.is_some()
             && let Some(origin) = found_rock
         {
             batch.request.add_origin(origin);
         }
-        batch.entries.push(entry);
     }
     Ok(batches)
 }
 
 /// Whether kctl resolves the dependencies of this source together with those of the others. A
 /// source that may be a bundle needs its own request. Records a shared rock in `shared_rocks`.
-fn joins_shared_request(
+fn try_join_shared_request(
     reference: &Reference,
     shared_rocks: &mut BTreeMap<String, Requirement>,
     servers: &[String],
 ) -> Outcome<bool> {
     match reference {
-        // A request has one version of each rock.
+        // A request can have only one version of a rock, so another version needs its own request.
         Reference::Rock(rock) => {
             let first = shared_rocks
                 .entry(rock.name.clone())
@@ -200,14 +219,14 @@ fn joins_shared_request(
                 || path
                     .extension()
                     .is_some_and(|e| e == "rock" || e == "rockspec");
-            Ok(is_no_bundle && Servers::open(servers, &Terminal)?.is_named())
+            Ok(is_no_bundle && Servers::open(servers, &Terminal)?.is_chosen_by_user())
         }
         Reference::Url(_) => Ok(false),
     }
 }
 
-/// Whether a release has the version that the file asks for. Without a revision, that is any
-/// revision of a rock.
+/// Whether a release has the version that the entry asks for, if it asks for one. An entry with
+/// `1.0` accepts every revision of the rock, such as `1.0-2`.
 fn has_version(entry: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
     let Some(wanted_version) = &entry.version else {
         return true;

@@ -69,10 +69,12 @@ pub fn make(
     priority: Option<i32>,
 ) -> Result<LoadedPackage, Fault> {
     let old = loaded.package.plugin.clone();
-    let name = name.map(parse_plugin_name).transpose();
-    let name = name
-        .map_err(|e| e.hint("choose another name for --as"))?
-        .filter(|name| *name != old);
+    let requested_name = name
+        .map(parse_plugin_name)
+        .transpose()
+        .map_err(|e| e.hint("choose another name for --as"))?;
+    // Asking for the name that the plugin has already is no rename.
+    let name = requested_name.filter(|name| *name != old);
     if name.is_none() && priority.is_none() {
         return Ok(loaded);
     }
@@ -107,8 +109,8 @@ pub fn make(
         loaded.package = with_priority(&loaded.package, priority)?;
     }
 
-    // Many schemas derive their name, or have it in a constant that is renamed by now. Only the
-    // others need a wrapper.
+    // The schema's `name` must be the new name too. Often it is already, because the schema
+    // computes it or takes it from a renamed constant. Otherwise, add code that overwrites it.
     let mut inspection = load(&loaded)?;
     let schema_name = inspection
         .schema
@@ -198,7 +200,11 @@ fn verify(
 
     let Some(name) = name else { return Ok(()) };
     let schema = inspection.schema.as_ref().map_err(load_error)?;
-    if let Some(other) = schema.name.as_ref().filter(|own| *own != name.as_str()) {
+    if let Some(other) = schema
+        .name
+        .as_ref()
+        .filter(|actual| *actual != name.as_str())
+    {
         return fail_with(format!("its schema keeps the name {other:?}"));
     }
     match inspection
@@ -244,12 +250,12 @@ fn edit_module(
 fn rebuild(
     old: &Package,
     name: &PluginName,
-    placed: Vec<(String, Vec<u8>)>,
+    installed_files: Vec<(String, Vec<u8>)>,
 ) -> Result<Package, Fault> {
     let plugin_dir = format!("kong/plugins/{name}/");
     let mut files = Vec::new();
     let mut extras = Vec::new();
-    for (path, bytes) in placed {
+    for (path, bytes) in installed_files {
         match path.strip_prefix(&plugin_dir) {
             Some(rest) => files.push((rest.to_owned(), bytes)),
             None => extras.push((path, bytes)),
@@ -257,7 +263,7 @@ fn rebuild(
     }
 
     let new = Package::new(name.clone(), files)?.with_extras(extras)?;
-    // A version that was made of the digest follows the digest.
+    // kctl generates a missing version from the digest, which has just changed with the files.
     let version = if old.version == old.generated_version() {
         new.generated_version()
     } else {

@@ -6,12 +6,15 @@
 //!
 //! It understands strings, `..`, `format`, variables, fields of constant tables, and values that
 //! are derived from `...`. In this file, `at` is the index of a token.
+//!
+//! Lua passes a file its own module name as `...`. A name that is derived from `...` changes by
+//! itself when [`super::rename`] moves the file, and so needs no edit.
 
 use std::collections::BTreeMap;
 
 use kctl_package::Token;
 
-use super::reader::Reader;
+use super::reader::{Argument, Reader};
 
 /// Limits for hostile sources, which can nest without end and double a value with each line.
 const MAX_DEPTH: usize = 16;
@@ -46,7 +49,8 @@ pub(super) type Value<'a> = Vec<Piece<'a>>;
 /// The fields of all tables of each file, by file and key.
 pub(super) type TableFields<'a> = BTreeMap<(usize, &'a str), Value<'a>>;
 
-/// The known start of a value with dots for slashes, and the first piece after it.
+/// Joins the literals at the start of a value, and replaces `/` by `.` as in a module name. Also
+/// returns the first piece that is no literal, or `None` if the whole value is known.
 pub(super) fn split_known_prefix<'v, 'a>(
     value: &'v [Piece<'a>],
 ) -> (String, Option<&'v Piece<'a>>) {
@@ -73,7 +77,7 @@ impl<'a> Reader<'a, '_> {
             value.extend(term);
             match self.token(next) {
                 Some(Token::Concat) => at = next + 1,
-                // In `... or "default"`, the module's name is always set.
+                // `... or "default"` is always `...`, because a required file has a name.
                 Some(Token::Name("or")) if value == [Piece::FromModuleName] => {
                     return (value, next);
                 }
@@ -84,11 +88,13 @@ impl<'a> Reader<'a, '_> {
     }
 
     /// Evaluates the arguments of a call. `open` is its parenthesis, or the string in `f "text"`.
-    /// Returns each value with the index of its first token.
-    pub(super) fn evaluate_arguments(&self, open: usize, depth: usize) -> Vec<(Value<'a>, usize)> {
+    pub(super) fn evaluate_arguments(&self, open: usize, depth: usize) -> Vec<Argument<'a>> {
         let mut starts = Vec::new();
         match self.token(open) {
-            Some(Token::Text(_)) => return vec![(self.evaluate_term(open, depth).0, open)],
+            Some(Token::Text(_)) => {
+                let (value, _) = self.evaluate_term(open, depth);
+                return vec![Argument { value, at: open }];
+            }
             Some(Token::Sign(b'(')) => starts.push(open + 1),
             _ => return Vec::new(),
         }
@@ -103,11 +109,14 @@ impl<'a> Reader<'a, '_> {
         }
         starts
             .into_iter()
-            .map(|start| (self.evaluate(start, depth + 1).0, start))
+            .map(|start| {
+                let (value, _) = self.evaluate(start, depth + 1);
+                Argument { value, at: start }
+            })
             .collect()
     }
 
-    /// An operand of `..`, with its fields and calls.
+    /// Evaluates one operand of `..`, such as `a.b("c")`. Returns its value and the index after it.
     fn evaluate_term(&self, at: usize, depth: usize) -> (Value<'a>, usize) {
         let at_next = self.index_after(at);
         let (value, name) = match self.token(at) {
@@ -119,8 +128,13 @@ impl<'a> Reader<'a, '_> {
                 return (vec![Piece::FromModuleName], at_next);
             }
             Some(Token::Sign(b'{')) => return (vec![Piece::Table(self.file)], at_next),
-            Some(Token::Sign(b'(')) => (self.evaluate(at + 1, depth + 1).0, ""),
-            Some(Token::Name(name)) if *name != "function" => (self.look_up_variable(name), *name),
+            Some(Token::Sign(b'(')) => {
+                let (inner_value, _) = self.evaluate(at + 1, depth + 1);
+                (inner_value, None)
+            }
+            Some(Token::Name(name)) if *name != "function" => {
+                (self.look_up_variable(name), Some(*name))
+            }
             _ if self.is_module_name(at) => return (vec![Piece::FromModuleName], at_next),
             _ => return (vec![Piece::Unknown], at_next),
         };
@@ -132,7 +146,7 @@ impl<'a> Reader<'a, '_> {
     fn apply_suffixes(
         &self,
         mut value: Value<'a>,
-        mut name: &'a str,
+        mut name: Option<&'a str>,
         mut at_next: usize,
         depth: usize,
     ) -> (Value<'a>, usize) {
@@ -141,7 +155,7 @@ impl<'a> Reader<'a, '_> {
             match (self.token(at_next), self.token(at_next + 1)) {
                 // `.field` or `:method`
                 (Some(Token::Sign(sign @ (b'.' | b':'))), Some(Token::Name(key))) => {
-                    name = key;
+                    name = Some(*key);
                     is_method = *sign == b':';
                     if !is_method {
                         value = self.look_up_field(&value, key);
@@ -160,11 +174,11 @@ impl<'a> Reader<'a, '_> {
                     if is_method {
                         arguments.push(value.clone());
                     }
-                    for (argument, _) in self.evaluate_arguments(at_next, depth) {
-                        arguments.push(argument);
+                    for argument in self.evaluate_arguments(at_next, depth) {
+                        arguments.push(argument.value);
                     }
                     value = self.evaluate_call(&value, name, arguments);
-                    name = "";
+                    name = None;
                     is_method = false;
                 }
                 _ => return (value, at_next),
@@ -186,14 +200,15 @@ impl<'a> Reader<'a, '_> {
         }
     }
 
-    /// What a call of the function with this value and name returns.
+    /// Evaluates the result of a call. Only `require` and `string.format` are understood. `name` is
+    /// the name by which the function is called, if it has one.
     fn evaluate_call(
         &self,
         function: &Value<'a>,
-        name: &str,
+        name: Option<&str>,
         arguments: Vec<Value<'a>>,
     ) -> Value<'a> {
-        let is_format = name.ends_with("format") || name.ends_with("fmt");
+        let is_format = name.is_some_and(|name| name.ends_with("format") || name.ends_with("fmt"));
         match (function.as_slice(), arguments.split_first()) {
             // `require "constants"` returns a table of that file.
             ([Piece::Loader], Some((module, _))) => match split_known_prefix(module) {
@@ -221,29 +236,31 @@ fn derive_from<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> V
     }]
 }
 
-/// `string.format`, up to the first directive other than `%s`.
+/// Evaluates `string.format(pattern, values…)`. From the first directive other than `%s` on, the
+/// result is unknown. `place` is the position of the pattern in the source.
 fn evaluate_format<'a>(pattern: &'a str, place: Option<Place>, values: &[Value<'a>]) -> Value<'a> {
     let mut result = Vec::new();
     let mut offset = 0;
     let mut values = values.iter();
     loop {
-        let rest = &pattern[offset..];
-        let text = rest.split('%').next().unwrap_or(rest);
-        result.push(Piece::Literal(
-            text,
-            place.map(|place| Place {
-                byte: place.byte + offset,
-                ..place
-            }),
-        ));
-        match (&rest[text.len()..], values.next()) {
-            ("", _) => return result,
-            (directive, Some(value))
-                if directive.starts_with("%s") && result.len() < MAX_PIECES =>
-            {
-                result.extend(value.iter().cloned());
+        let unread = &pattern[offset..];
+        let (text, from_directive) = unread.split_at(unread.find('%').unwrap_or(unread.len()));
+        let text_place = place.map(|place| Place {
+            byte: place.byte + offset,
+            ..place
+        });
+        result.push(Piece::Literal(text, text_place));
+        if from_directive.is_empty() {
+            return result;
+        }
+
+        let can_substitute = from_directive.starts_with("%s") && result.len() < MAX_PIECES;
+        match values.next() {
+            Some(value) if can_substitute => result.extend(value.iter().cloned()),
+            _ => {
+                result.push(Piece::Unknown);
+                return result;
             }
-            _ => return [result, vec![Piece::Unknown]].concat(),
         }
         offset += text.len() + "%s".len();
     }

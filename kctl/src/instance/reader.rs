@@ -3,6 +3,10 @@
 //!
 //! It knows scopes but no control flow: a variable has the value of the nearest assignment above.
 //! [`super::expression`] evaluates the expressions. In this file, `at` is the index of a token.
+//!
+//! A [`Value`] is a list of concatenated [`Piece`]s, such as a string literal or an unknown part. A
+//! *loader* is `require`, or a function that passes its first argument to `require`. A `file` is an
+//! index into the list of [`Chunk`]s.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +24,7 @@ pub(super) struct Chunk<'a> {
     pub tokens: Vec<Token<'a>>,
     pub spans: Vec<Span>,
     /// For each opening bracket, the token after its closing one.
-    ends: BTreeMap<usize, usize>,
+    bracket_ends: BTreeMap<usize, usize>,
 }
 
 impl<'a> Chunk<'a> {
@@ -31,12 +35,14 @@ impl<'a> Chunk<'a> {
             Default::default()
         };
         let mut open = Vec::new();
-        let mut ends = BTreeMap::new();
+        let mut bracket_ends = BTreeMap::new();
         for (at, token) in tokens.iter().enumerate() {
             match token {
                 Token::Sign(b'(' | b'[' | b'{') => open.push(at),
                 Token::Sign(b')' | b']' | b'}') => {
-                    ends.extend(open.pop().map(|open| (open, at + 1)))
+                    if let Some(opening) = open.pop() {
+                        bracket_ends.insert(opening, at + 1);
+                    }
                 }
                 _ => {}
             }
@@ -46,7 +52,7 @@ impl<'a> Chunk<'a> {
             source,
             tokens,
             spans,
-            ends,
+            bracket_ends,
         }
     }
 }
@@ -79,15 +85,31 @@ pub(super) struct Names<'a> {
 
 /// Reads all files; the result has their order.
 pub(super) fn read<'a>(chunks: &'a [Chunk<'a>]) -> Vec<Names<'a>> {
-    let pass = |fields: &TableFields<'a>| -> (Vec<Names<'a>>, Vec<TableFields<'a>>) {
-        (0..chunks.len())
-            .map(|file| Reader::new(chunks, file, fields).run())
-            .unzip()
-    };
-    // The first pass finds the constants that files take from each other.
-    let (_, fields_by_file) = pass(&TableFields::new());
-    let (names, _) = pass(&fields_by_file.into_iter().flatten().collect());
-    names
+    // The first pass only collects table fields, because a file may use a constant of another.
+    let no_fields = TableFields::new();
+    let mut all_fields = TableFields::new();
+    for file in 0..chunks.len() {
+        let (_, fields) = Reader::new(chunks, file, &no_fields).run();
+        all_fields.extend(fields);
+    }
+
+    let mut names_by_file = Vec::new();
+    for file in 0..chunks.len() {
+        let (names, _) = Reader::new(chunks, file, &all_fields).run();
+        names_by_file.push(names);
+    }
+    names_by_file
+}
+
+/// What a name is a member of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner<'a> {
+    /// Nothing: the name is a variable, as in `name` or `_G.name`.
+    Variable,
+    /// The table with this name, as in `ngx.name`.
+    Table(&'a str),
+    /// The result of an expression, as in `f().name`.
+    Expression,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -134,7 +156,7 @@ pub(super) struct Reader<'a, 'f> {
     loop_variables: Vec<&'a str>,
     names: Names<'a>,
     /// The table fields that this file sets, for the next pass.
-    own_fields: TableFields<'a>,
+    assigned_fields: TableFields<'a>,
 }
 
 impl<'a, 'f> Reader<'a, 'f> {
@@ -151,7 +173,7 @@ impl<'a, 'f> Reader<'a, 'f> {
             pending: Vec::new(),
             loop_variables: Vec::new(),
             names: Names::default(),
-            own_fields: TableFields::new(),
+            assigned_fields: TableFields::new(),
         }
     }
 
@@ -176,7 +198,7 @@ impl<'a, 'f> Reader<'a, 'f> {
                 _ => {}
             }
         }
-        (self.names, self.own_fields)
+        (self.names, self.assigned_fields)
     }
 
     pub fn token(&self, at: usize) -> Option<&'a Token<'a>> {
@@ -190,7 +212,7 @@ impl<'a, 'f> Reader<'a, 'f> {
     /// The token after this one, or after the brackets that it opens.
     pub fn index_after(&self, at: usize) -> usize {
         self.chunks[self.file]
-            .ends
+            .bracket_ends
             .get(&at)
             .copied()
             .unwrap_or(at + 1)
@@ -222,7 +244,8 @@ impl<'a, 'f> Reader<'a, 'f> {
             })
     }
 
-    /// Whether the token is the `...` of the file, and not that of a function.
+    /// Whether the token is a `...` outside any function. Lua sets that to the name under which the
+    /// file was required.
     pub fn is_module_name(&self, at: usize) -> bool {
         let chunk = &self.chunks[self.file];
         chunk
@@ -250,12 +273,14 @@ impl<'a, 'f> Reader<'a, 'f> {
             .unwrap_or_else(|| vec![Piece::Unknown])
     }
 
+    /// Sets a variable in the scope that owns it. Globals are kept in the scope of the file.
     fn bind(&mut self, name: &'a str, binding: Binding, value: Value<'a>) {
         let owns = |scope: &Scope<'_>| {
             scope.kind != ScopeKind::Table
                 && (binding == Binding::Declare || scope.values.contains_key(name))
         };
-        let owner = self.scopes.iter().rposition(owns).unwrap_or(0);
+        let file_scope = 0;
+        let owner = self.scopes.iter().rposition(owns).unwrap_or(file_scope);
         self.scopes[owner].values.insert(name, value);
     }
 
@@ -331,7 +356,8 @@ impl<'a, 'f> Reader<'a, 'f> {
         }
     }
 
-    /// `local a` and `local a, b = …`; [`Self::read_assignment`] reads `local a = …`.
+    /// Declares the variables of `local a` or `local a, b = …` with unknown values.
+    /// [`Self::read_assignment`] handles `local a = …`.
     fn read_declaration(&mut self, at: usize) {
         if self.token(at + 2) != Some(&Token::Assign) {
             for name in self.read_name_list(at + 1) {
@@ -346,9 +372,7 @@ impl<'a, 'f> Reader<'a, 'f> {
             return;
         };
         let (value, end) = self.evaluate(at + 1, 0);
-        let is_name_constant = key.replace('_', "").eq_ignore_ascii_case("pluginname")
-            || key.trim_start_matches('_') == "NAME";
-        if is_name_constant {
+        if is_plugin_name_constant(key) {
             self.names.plugin.push(value.clone());
         }
 
@@ -360,7 +384,8 @@ impl<'a, 'f> Reader<'a, 'f> {
         }
         let binding = match self.token_before(at, 2) {
             Some(Token::Sign(b'.')) => return self.note_field(key, value),
-            // In `a, b = …` the first value is not b's.
+            // In `a, b = x, y` the value after `=` belongs to `a`, and in `for i = 1, 9` it is only
+            // the start. Neither is tracked.
             Some(Token::Sign(b',') | Token::Name("for")) => return,
             Some(Token::Name("local")) => Binding::Declare,
             _ => Binding::Assign,
@@ -373,9 +398,10 @@ impl<'a, 'f> Reader<'a, 'f> {
         });
     }
 
-    /// A key that a file assigns twice has no known value.
+    /// Records the value of a table field. All tables of a file share one set of keys, so a key
+    /// that the file assigns twice becomes unknown.
     fn note_field(&mut self, key: &'a str, value: Value<'a>) {
-        let field = self.own_fields.entry((self.file, key));
+        let field = self.assigned_fields.entry((self.file, key));
         field
             .and_modify(|known| *known = vec![Piece::Unknown])
             .or_insert(value);
@@ -384,47 +410,62 @@ impl<'a, 'f> Reader<'a, 'f> {
     /// Records the key if the name begins `ngx.shared[…]`, or the module if it is a call that loads
     /// one.
     fn read_name_use(&mut self, at: usize, name: &'a str) {
-        // The table that has the name: `_G` for a variable, empty for the result of an expression.
         let owner = match (self.token_before(at, 2), self.token_before(at, 1)) {
+            // The definition of a function, or a method.
             (_, Some(Token::Name("function") | Token::Sign(b':'))) => return,
-            (Some(Token::Name(owner)), Some(Token::Sign(b'.'))) => *owner,
-            (_, Some(Token::Sign(b'.'))) => "",
-            _ => "_G",
+            (Some(Token::Name("_G")), Some(Token::Sign(b'.'))) => Owner::Variable,
+            (Some(Token::Name(table)), Some(Token::Sign(b'.'))) => Owner::Table(table),
+            (_, Some(Token::Sign(b'.'))) => Owner::Expression,
+            _ => Owner::Variable,
         };
-        if owner == "ngx" && name == "shared" && self.token(at + 1) == Some(&Token::Sign(b'[')) {
-            self.names.dicts.push(Argument {
-                value: self.evaluate(at + 2, 0).0,
-                at,
-            });
+        if owner == Owner::Table("ngx")
+            && name == "shared"
+            && self.token(at + 1) == Some(&Token::Sign(b'['))
+        {
+            let (value, _) = self.evaluate(at + 2, 0);
+            self.names.dicts.push(Argument { value, at });
         }
 
-        let is_loader = |value: &Value<'_>| *value == [Piece::Loader];
-        // Which argument names the module: `pcall(require, name)`,
-        // `xpcall(require, handler, name)`.
-        let position = match (owner, name) {
-            ("_G", "pcall") => 1,
-            ("_G", "xpcall") => 2,
-            (_, "load_module_if_exists") => 0,
-            ("_G", _) if is_loader(&self.look_up_variable(name)) => 0,
-            _ => return,
-        };
-        let arguments = self.evaluate_arguments(at + 1, 0);
-        let is_protected_call = position > 0;
-        let protects_loader = arguments
-            .first()
-            .is_some_and(|(function, _)| is_loader(function));
-        if is_protected_call && !protects_loader {
-            return;
-        }
-        let Some((value, at)) = arguments.into_iter().nth(position) else {
+        let Some(module) = self.find_module_argument(at, owner, name) else {
             return;
         };
-        match value.as_slice() {
-            // The enclosing function wraps `require`, so its calls name the modules.
+        match module.value.as_slice() {
+            // The enclosing function passes its parameter to a loader, so it is a loader too.
             [Piece::Parameter(function)] => {
                 self.bind(function, Binding::Assign, vec![Piece::Loader])
             }
-            _ => self.names.modules.push(Argument { value, at }),
+            _ => self.names.modules.push(module),
         }
     }
+
+    /// If the name at `at` begins a call that loads a module, returns the argument that names the
+    /// module.
+    fn find_module_argument(
+        &self,
+        at: usize,
+        owner: Owner<'_>,
+        name: &str,
+    ) -> Option<Argument<'a>> {
+        let module_position = match (owner, name) {
+            // `pcall(require, module)`
+            (Owner::Variable, "pcall") => 1,
+            // `xpcall(require, handler, module)`
+            (Owner::Variable, "xpcall") => 2,
+            // Kong's own wrapper of `require`.
+            (_, "load_module_if_exists") => 0,
+            (Owner::Variable, _) if self.look_up_variable(name) == [Piece::Loader] => 0,
+            _ => return None,
+        };
+        let arguments = self.evaluate_arguments(at + 1, 0);
+        let is_protected_call = matches!(name, "pcall" | "xpcall");
+        if is_protected_call && arguments.first()?.value != [Piece::Loader] {
+            return None;
+        }
+        arguments.into_iter().nth(module_position)
+    }
+}
+
+/// Whether a variable or field is named like `PLUGIN_NAME`, `pluginName` or `_NAME`.
+fn is_plugin_name_constant(key: &str) -> bool {
+    key.replace('_', "").eq_ignore_ascii_case("pluginname") || key.trim_start_matches('_') == "NAME"
 }

@@ -49,7 +49,7 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     let renamer = Renamer {
         old,
         new: new.as_str(),
-        own_file_count: package.files.len(),
+        plugin_file_count: package.files.len(),
         names: read(&chunks),
         chunks: &chunks,
         origins: &loaded.origins,
@@ -57,20 +57,21 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
 
     renamer.ensure_names_can_be_followed()?;
     renamer.ensure_own_files_can_move()?;
-    // Try to change the constants with the plugin's name too. They stay if one of them also names
-    // something that keeps its name, such as a shared dictionary.
+    // First try to rename constants such as `PLUGIN_NAME` too. That fails if such a constant also
+    // names a shared dictionary, for example. Then rename only the modules.
     let renamed = renamer
-        .apply(renamer.edit_constants())
+        .apply(renamer.plan_constant_edits())
         .or_else(|_| renamer.apply(Edits::new()))?;
 
     // Keep track of the user's path for each file, so that messages can name it.
-    for (placed, _) in &mut loaded.origins {
-        if let Some(file) = files.iter().position(|(path, _)| path == placed) {
-            placed.clone_from(&renamed[file].0);
+    for (path_in_package, _) in &mut loaded.origins {
+        if let Some(file) = files.iter().position(|(path, _)| path == path_in_package) {
+            path_in_package.clone_from(&renamed[file].0);
         }
     }
 
-    // An instance of an instance keeps the first original. Renamed back, it is no instance.
+    // The handler records which plugin this is a copy of. After several renames, that is still the
+    // first name. A plugin that gets its first name back records nothing.
     let first_name = changes.original.unwrap_or_else(|| old.to_owned());
     let original = (first_name != new.as_str()).then_some(first_name);
     let changes = Changes {
@@ -94,7 +95,7 @@ struct Renamer<'a> {
     old: &'a str,
     new: &'a str,
     /// How many of the files are the plugin's own; the libraries follow.
-    own_file_count: usize,
+    plugin_file_count: usize,
     /// The path, source and tokens of each file.
     chunks: &'a [Chunk<'a>],
     /// For each file, the expressions that may contain the plugin's name.
@@ -113,11 +114,11 @@ impl<'a> Renamer<'a> {
     }
 
     fn is_library(&self, file: usize) -> bool {
-        file >= self.own_file_count
+        file >= self.plugin_file_count
     }
 
     /// Whether the module is `kong.plugins.OLD` or below it.
-    fn is_own(&self, module: &str) -> bool {
+    fn is_plugin_module(&self, module: &str) -> bool {
         self.find_mentions(module.as_bytes()).next() == Some(ROOT.len())
     }
 
@@ -163,20 +164,22 @@ impl<'a> Renamer<'a> {
         )
     }
 
-    /// Rejects names that may be the plugin's, but that no edit of a string changes.
+    /// Fails if a `require` computes a name that may be a module of the plugin, but kctl cannot
+    /// find the string that it would have to edit.
     fn ensure_names_can_be_followed(&self) -> Result<(), Fault> {
         for (file, module) in self.required_modules() {
             let (prefix, Some(next)) = split_known_prefix(&module.value) else {
                 continue;
             };
             // The known prefix ends too early to tell, as in `"kong.plugins." .. name`.
-            let may_be_own =
-                format!("{ROOT}{}", self.old).starts_with(&prefix) && !self.is_own(&prefix);
-            // A library loads what its caller names, and the caller's strings are changed.
+            let may_be_plugin_module = format!("{ROOT}{}", self.old).starts_with(&prefix)
+                && !self.is_plugin_module(&prefix);
+            // A library's `require(name)` gets the whole name from its caller, and kctl edits the
+            // string in the caller.
             let is_named_by_caller = self.is_library(file) && prefix.is_empty();
             // A name that is derived from `...` changes by itself when the file moves.
             let follows_file = *next == Piece::FromModuleName;
-            if may_be_own && !is_named_by_caller && !follows_file {
+            if may_be_plugin_module && !is_named_by_caller && !follows_file {
                 return Err(self.cannot_follow_error(file, module));
             }
         }
@@ -186,7 +189,7 @@ impl<'a> Renamer<'a> {
     /// Rejects a plugin whose name also decides a shared dictionary, or is in a file that kctl
     /// cannot edit.
     fn ensure_own_files_can_move(&self) -> Result<(), Fault> {
-        for (file, chunk) in self.chunks.iter().enumerate().take(self.own_file_count) {
+        for (file, chunk) in self.chunks.iter().enumerate().take(self.plugin_file_count) {
             let error_at = |token, why: &str, hint| {
                 unsupported(
                     format!("{} {why}", self.describe_position(file, token)),
@@ -219,34 +222,34 @@ impl<'a> Renamer<'a> {
         Ok(())
     }
 
-    /// The edit that replaces the old name at `place` with the new one.
-    fn replacement(&self, place: Place) -> (Place, Edit) {
-        let edit = Edit {
+    /// The edit that replaces the old name with the new one.
+    fn name_replacement(&self) -> Edit {
+        Edit {
             bytes_to_delete: self.old.len(),
             new_text: self.new.to_owned(),
-        };
-        (place, edit)
+        }
     }
 
-    /// Edits of the plugin's own constants that are its name.
-    fn edit_constants(&self) -> Edits {
-        let values = self
-            .names
-            .iter()
-            .take(self.own_file_count)
-            .flat_map(|names| &names.plugin);
-        let places = values.filter_map(|value| match value.as_slice() {
-            [Piece::Literal(text, place)] if *text == self.old => {
-                place.filter(|place| !self.is_library(place.file))
+    /// Returns an edit for each constant in the plugin's files whose value is the old name, such as
+    /// `PLUGIN_NAME = "acl"`.
+    fn plan_constant_edits(&self) -> Edits {
+        let mut edits = Edits::new();
+        for names in self.names.iter().take(self.plugin_file_count) {
+            for value in &names.plugin {
+                if let [Piece::Literal(text, Some(place))] = value.as_slice()
+                    && *text == self.old
+                    && !self.is_library(place.file)
+                {
+                    edits.insert(*place, self.name_replacement());
+                }
             }
-            _ => None,
-        });
-        places.map(|place| self.replacement(place)).collect()
+        }
+        edits
     }
 
-    /// Edits of all strings with a whole module name, and of the pieces from which the code builds
-    /// one.
-    fn edit_module_names(&self) -> Edits {
+    /// Returns an edit for each `kong.plugins.OLD` in a string, and for each literal that supplies
+    /// OLD to a computed name such as `"kong.plugins." .. NAME`.
+    fn plan_module_name_edits(&self) -> Edits {
         let mut edits = Edits::new();
         for (file, chunk) in self.chunks.iter().enumerate() {
             let strings = chunk
@@ -255,21 +258,19 @@ impl<'a> Renamer<'a> {
                 .zip(&chunk.spans)
                 .filter(|(token, _)| matches!(token, Token::Text(_)));
             for (_, span) in strings {
-                let mentions = self.find_mentions(&chunk.source[span.bytes.clone()]);
-                edits.extend(mentions.map(|at| {
-                    self.replacement(Place {
-                        file,
-                        byte: span.bytes.start + at,
-                    })
-                }));
+                for offset in self.find_mentions(&chunk.source[span.bytes.clone()]) {
+                    let byte = span.bytes.start + offset;
+                    edits.insert(Place { file, byte }, self.name_replacement());
+                }
             }
         }
 
         for (_, module) in self.required_modules() {
-            if self.is_own(&split_known_prefix(&module.value).0)
+            let (prefix, _) = split_known_prefix(&module.value);
+            if self.is_plugin_module(&prefix)
                 && let Some(place) = self.find_old_name(&module.value)
             {
-                edits.extend([self.replacement(place)]);
+                edits.insert(place, self.name_replacement());
             }
         }
         edits
@@ -335,12 +336,14 @@ impl<'a> Renamer<'a> {
         }
     }
 
-    /// A name that is only partly known cannot be edited, so it must not reach a moved library.
+    /// Fails if a computed name, such as `"lib." .. name`, may stand for one of the `moved`
+    /// libraries. kctl can redirect only a `require` whose whole name it knows.
     fn ensure_no_computed_name_reaches(&self, moved: &BTreeSet<usize>) -> Result<(), Fault> {
         for (file, module) in self.required_modules() {
             let path_prefix = match split_known_prefix(&module.value) {
                 (prefix, Some(_)) if !prefix.is_empty() => prefix.replace('.', "/"),
-                // A name relative to the library's own may reach all of its top directory.
+                // If `lib/a/b.lua` derives a name from its own, assume that it may require any
+                // module below `lib`.
                 (_, Some(Piece::FromModuleName)) if self.is_library(file) => {
                     self.chunks[file].path.split(['/', '.']).take(1).collect()
                 }
@@ -359,7 +362,7 @@ impl<'a> Renamer<'a> {
     /// Renames the modules and applies `edits`. Returns the files of the instance in their original
     /// order.
     fn apply(&self, mut edits: Edits) -> Result<Files, Fault> {
-        edits.extend(self.edit_module_names());
+        edits.extend(self.plan_module_name_edits());
         let moved = self.find_libraries_to_move(&edits);
         self.ensure_no_computed_name_reaches(&moved)?;
         for (file, module) in self.required_modules() {
@@ -397,7 +400,8 @@ impl<'a> Renamer<'a> {
             file,
             byte: chunk.spans[module.at].bytes.start,
         };
-        // The prefix goes inside a string, and in front of any other expression.
+        // `require "lib"` becomes `require "PREFIX.lib"`, and `require(name)` becomes
+        // `require("PREFIX." .. name)`.
         let (place, new_text) = match (&chunk.tokens[module.at], module.value.first()) {
             (Token::Text(_), Some(Piece::Literal(_, Some(place)))) => (*place, moved_prefix),
             _ => (start, format!("\"{moved_prefix}\" .. ")),
@@ -421,7 +425,7 @@ impl<'a> Renamer<'a> {
     /// The known prefix that an argument of `require` must have after the edits.
     fn expected_name(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> String {
         let (name, _) = split_known_prefix(&module.value);
-        if self.is_own(&name) {
+        if self.is_plugin_module(&name) {
             let old_root = format!("{ROOT}{}", self.old);
             let new_root = format!("{ROOT}{}", self.new);
             name.replacen(&old_root, &new_root, 1)

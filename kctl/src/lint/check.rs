@@ -13,6 +13,9 @@ use super::rules::Policy;
 /// How many directories above a file are tried as its Lua root.
 const MAX_LUA_ROOTS: usize = 5;
 
+/// The `file` of a finding that is about the whole plugin.
+const NO_FILE: &str = "";
+
 /// The rules for findings that arise while a module loads.
 const LOAD_RULES: [Code; 5] = [
     Code::LOAD_CRASHED,
@@ -48,26 +51,27 @@ pub fn check_package(
         .warnings
         .iter()
         .cloned()
-        .map(|(rule, message)| RawFinding::new(rule, "", message))
+        .map(|(rule, message)| RawFinding::new(rule, NO_FILE, message))
         .collect();
     let mut priority = None;
-    let mut last_module = String::new();
+    let mut last_module = None;
     let mut needs = Vec::new();
     for line in output.lines {
         match line {
             ChildMessage::Found(raw) => raw_findings.push(raw),
             ChildMessage::Needs(module) if !needs.contains(&module) => needs.push(module),
             ChildMessage::Priority(value) => priority = value,
-            ChildMessage::Loading(module) => last_module = module,
+            ChildMessage::Loading(module) => last_module = Some(module),
             _ => {}
         }
     }
 
     // An error without a file belongs to the module that was being loaded.
-    let file = if last_module.is_empty() {
-        String::new()
-    } else {
-        user_path(loaded, &format!("{}.lua", last_module.replace('.', "/")))
+    let file = match last_module {
+        Some(module) if !module.is_empty() => {
+            user_path(loaded, &format!("{}.lua", module.replace('.', "/")))
+        }
+        _ => NO_FILE.to_owned(),
     };
     for raw in &mut raw_findings {
         if raw.file.is_empty() && LOAD_RULES.contains(&raw.rule) {
@@ -136,10 +140,14 @@ pub(super) fn build_job<'a>(
     (job, contents)
 }
 
-/// The path under which the user knows a file of the release.
+/// Translates `key`, a file's path in the release, to its path in the user's sources.
 fn user_path(loaded: &LoadedPackage, key: &str) -> String {
-    let known = loaded.origins.iter().find(|(to, _)| to == key);
-    known.map_or_else(|| key.to_owned(), |(_, from)| from.clone())
+    for (path_in_release, path_in_sources) in &loaded.origins {
+        if path_in_release == key {
+            return path_in_sources.clone();
+        }
+    }
+    key.to_owned()
 }
 
 /// The module names that a file outside the plugin may have, with each of its parent directories as

@@ -196,9 +196,7 @@ pub fn apply_policies(
         let Some(rule) = rules::find(&raw.rule) else {
             continue;
         };
-        // The last `--policy` for a rule wins.
-        let policy = policies.iter().rev().find(|p| p.rule == rule.code);
-        let Some(severity) = policy.map_or(Some(rule.severity), |p| p.severity) else {
+        let Some(severity) = effective_severity(rule, policies) else {
             continue;
         };
         let header = find_file(files, &raw.file);
@@ -224,7 +222,17 @@ pub fn apply_policies(
     findings
 }
 
-/// The scan names a file by its key. Lua names it by the user's path, or by the end of a long one.
+/// The severity from the last `--policy` for the rule, else the rule's own. `None` if the policy
+/// turns the rule off.
+fn effective_severity(rule: &rules::Rule, policies: &[Policy]) -> Option<Severity> {
+    match policies.iter().rfind(|policy| policy.rule == rule.code) {
+        Some(policy) => policy.severity,
+        None => Some(rule.severity),
+    }
+}
+
+/// Finds the file that a finding names. The scan of the sources uses the path in the release
+/// (`key`). Lua's errors use the user's path (`chunk`), or only the file name if that path is long.
 fn find_file<'a>(files: &'a [FileHeader], name: &str) -> Option<&'a FileHeader> {
     let exact = files
         .iter()

@@ -79,20 +79,18 @@ impl<'a> Sources<'a> {
     pub fn unconditional_requires(&self) -> BTreeSet<(String, String)> {
         let mut pairs = BTreeSet::new();
         for (file, scan) in &self.scans {
-            let unconditional = scan
-                .requires
-                .iter()
-                .filter(|r| !(r.optional || r.conditional || r.deferred));
-            pairs.extend(
-                unconditional
-                    .filter_map(|require| Some(((*file).to_owned(), require.module.clone()?))),
-            );
+            for require in &scan.requires {
+                let always_runs = !(require.optional || require.conditional || require.deferred);
+                if always_runs && let Some(module) = &require.module {
+                    pairs.insert(((*file).to_owned(), module.clone()));
+                }
+            }
         }
         pairs
     }
 
-    /// Files that Kong loads, and those that they require, at once or later, through the requires
-    /// that `follows` accepts.
+    /// Walks from the [`ENTRY_POINTS`] along each `require` that `follows` accepts, and returns the
+    /// files that it reaches. `follows` also gets the file that contains the `require`.
     fn reachable_by(&self, follows: impl Fn(&str, &Require) -> bool) -> BTreeSet<&'a str> {
         let mut reachable = BTreeSet::new();
         let mut pending: Vec<&str> = ENTRY_POINTS
@@ -102,26 +100,30 @@ impl<'a> Sources<'a> {
             })
             .collect();
         while let Some(file) = pending.pop() {
-            if reachable.insert(file) {
-                let requires = self
-                    .scans
-                    .get(file)
-                    .into_iter()
-                    .flat_map(|scan| &scan.requires);
-                let followed = requires.filter(|require| follows(file, require));
-                pending.extend(
-                    followed.filter_map(|require| self.find_file(require.module.as_ref()?)),
-                );
+            let is_new = reachable.insert(file);
+            if !is_new {
+                continue;
+            }
+            let Some(scan) = self.scans.get(file) else {
+                continue;
+            };
+            for require in &scan.requires {
+                if follows(file, require)
+                    && let Some(module) = &require.module
+                    && let Some(required_file) = self.find_file(module)
+                {
+                    pending.push(required_file);
+                }
             }
         }
-        // Migrations are required by the names in their list.
+        // No `require` in the plugin leads to its migrations: Kong loads them from a list of names.
         let migrations = format!("kong/plugins/{}/migrations/", self.job.plugin);
         reachable.extend(self.scans.keys().filter(|k| k.starts_with(&migrations)));
         reachable
     }
 
-    /// All findings, without duplicates. `kong_includes` tells whether Kong includes a module that
-    /// is not its own, and `has_run` whether loading the plugin ran a file.
+    /// Returns all findings, without duplicates. `kong_includes` tells whether Kong ships a
+    /// third-party module, and `has_run` whether a file ran when the linter loaded the plugin.
     pub fn collect_findings(
         &self,
         kong_includes: &dyn Fn(&str) -> bool,
@@ -164,7 +166,7 @@ impl<'a> Sources<'a> {
                         Code::DYNAMIC_REQUIRE,
                         "the required module is only known at run time".to_owned(),
                     ),
-                    // `versions` reports these.
+                    // `find_gone_modules` reports the modules that this version of Kong lacks.
                     Some(module) if self.is_gone(module) => return None,
                     Some(module) => self.check_module(module, require.optional, kong_includes)?,
                 };

@@ -1,7 +1,7 @@
 //! Checks tables of small plugins, modelled on real ones, against Kong's verdicts.
 //!
 //! The plugin is always called `p`. Most tables have the version of Kong, Lua source, and the
-//! expected code. An empty code means that nothing is reported.
+//! expected code. [`NO_FINDING`] stands in for the code if the linter must report nothing.
 
 mod doubt;
 
@@ -20,10 +20,12 @@ const SCHEMA: &str =
     "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } } }";
 /// Its priority differs from those of all bundled plugins.
 const HANDLER: &str = "return { PRIORITY = 7001, VERSION = '1.0.0' }";
+const NO_FINDING: &str = "";
+/// An empty list of codes.
 const NONE: [&str; 0] = [];
 
-/// All findings about a plugin. This runs in the test's process; the limits are tested through the
-/// executable.
+/// Lints a plugin whose `files` are given as (path, source). This runs in the test's process; the
+/// limits of the child process are tested through the executable.
 fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<RawFinding> {
     let headers = files.iter().map(|(path, text)| FileHeader {
         key: format!("kong/plugins/p/{path}"),
@@ -88,14 +90,22 @@ fn schema_errors(kong: &str, text: &str) -> Vec<String> {
 fn a_handler_gets_the_error_that_its_kong_would_report() {
     for (kong, text, expected) in [
         // PRIORITY and VERSION, which Kong requires since 3.0.
-        ("3.9", HANDLER, ""),
-        ("3.9", "return { PRIORITY = 1, VERSION = 'v1.2' }", ""),
-        ("3.9", "return { PRIORITY = -5, VERSION = '1.2.3-1' }", ""),
+        ("3.9", HANDLER, NO_FINDING),
+        (
+            "3.9",
+            "return { PRIORITY = 1, VERSION = 'v1.2' }",
+            NO_FINDING,
+        ),
+        (
+            "3.9",
+            "return { PRIORITY = -5, VERSION = '1.2.3-1' }",
+            NO_FINDING,
+        ),
         (
             "3.9",
             "local H = {} H.PRIORITY, H.VERSION = 1, '1' \
              function H:access() error('no') end return H",
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",
@@ -124,8 +134,8 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
             "return { PRIORITY = 1, VERSION = 1 }",
             "HANDLER_VERSION_INVALID",
         ),
-        ("2.8", "return { PRIORITY = 1 }", ""),
-        ("2.8", "return {}", ""),
+        ("2.8", "return { PRIORITY = 1 }", NO_FINDING),
+        ("2.8", "return {}", NO_FINDING),
         ("2.8", "return { PRIORITY = 'high' }", "PRIORITY_INVALID"),
         // Files that do not compile, throw, or return no table.
         ("3.9", "local H = { VERSION = '1' }", "HANDLER_INVALID"),
@@ -158,7 +168,7 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
         (
             "3.9",
             "return ngx.shared.mine:get('x') or { PRIORITY = 1, VERSION = '1' }",
-            "",
+            NO_FINDING,
         ),
         ("3.9", "kong.cache:get('x') return {}", "LOAD_ERROR"),
         // Code that would hang or end Kong.
@@ -177,7 +187,7 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
             "require 'kong.singletons' return {}",
             "MODULE_NOT_FOUND",
         ),
-        ("2.8", "require 'kong.singletons' return {}", ""),
+        ("2.8", "require 'kong.singletons' return {}", NO_FINDING),
         (
             "3.9",
             "require 'kong.plugins.p.handler' return {}",
@@ -194,7 +204,7 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
         (
             "3.9",
             "return setmetatable({ VERSION = '1' }, { __index = { PRIORITY = 3 } })",
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",
@@ -204,12 +214,12 @@ fn a_handler_gets_the_error_that_its_kong_would_report() {
         (
             "3.9",
             "#!/usr/bin/lua\nreturn { PRIORITY = 1, VERSION = '1' }",
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",
             "return { PRIORITY = tonumber(5ULL), VERSION = '1' }",
-            "",
+            NO_FINDING,
         ),
     ] {
         assert_eq!(
@@ -381,10 +391,13 @@ fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
             "if kong.version_num < 3008000 then require 'kong.plugins.p.old' end",
             "DEPENDENCY_OPTIONAL",
         ),
-        ("if kong.version_num < 3008000 then require OLD end", ""),
+        (
+            "if kong.version_num < 3008000 then require OLD end",
+            NO_FINDING,
+        ),
         (
             "local function f() if not pcall(require, NEW) then require OLD end end",
-            "",
+            NO_FINDING,
         ),
     ] {
         let code = text.replace("OLD", "'kong.tracing.propagation'");
@@ -410,7 +423,7 @@ fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
                 .map(|f| f.rule.to_string())
                 .collect::<String>()
         };
-        assert_eq!(codes_for("3.4"), "", "{text}");
+        assert_eq!(codes_for("3.4"), NO_FINDING, "{text}");
         assert_eq!(codes_for("3.9"), expected, "{text}");
     }
 }
@@ -556,7 +569,7 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
             "2.8",
             "return { no_consumer = true, fields = { a = { type = 'string', \
              func = function() end } } }",
-            "",
+            NO_FINDING,
         ),
         (
             "2.8",
@@ -590,7 +603,7 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
             "3.9",
             "return { name = 'p', fields = {}, \
              entity_checks = { { at_least_one_of = { 'config.a' } } } }",
-            "",
+            NO_FINDING,
         ),
         ("3.9", "return { name = 'p' }", "SCHEMA_INVALID"),
         (
@@ -605,14 +618,14 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
              { a = { type = 'string', default = require('some.lib').text } }, \
              { b = { type = 'string', default = require('kong.constants').HEADERS.CONSUMER_ID } }, \
              require('some.lib').field, { c = require('some.lib').typed } } } } } }",
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",
             "local t = require('cjson').decode(require('some.lib').text()) \
              return { name = 'p', fields = { { config = { type = 'record', \
              fields = t.fields } } } }",
-            "",
+            NO_FINDING,
         ),
         ("3.9", "return 1", "SCHEMA_INVALID"),
         ("3.9", "local x = {}", "SCHEMA_INVALID"),
@@ -627,7 +640,7 @@ fn a_schema_must_have_the_form_that_its_kong_accepts() {
             "1.5",
             "return { name = 'p', fields = { \
              { run_on = require('kong.db.schema.typedefs').run_on_first } } }",
-            "",
+            NO_FINDING,
         ),
     ] {
         assert_eq!(
@@ -644,7 +657,12 @@ fn daos_and_api_get_the_error_that_their_kong_would_report() {
         { id = { type = 'string', uuid = true, auto = true } }, \
         { consumer = { type = 'foreign', reference = 'consumers' } } } }";
     for (kong, file, text, expected) in [
-        ("3.9", "daos.lua", format!("return {{ {entity} }}"), ""),
+        (
+            "3.9",
+            "daos.lua",
+            format!("return {{ {entity} }}"),
+            NO_FINDING,
+        ),
         (
             "3.9",
             "daos.lua",
@@ -655,7 +673,7 @@ fn daos_and_api_get_the_error_that_their_kong_would_report() {
             "2.8",
             "daos.lua",
             format!("return {{ things = {entity} }}"),
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",
@@ -670,15 +688,15 @@ fn daos_and_api_get_the_error_that_their_kong_would_report() {
                 "return {{ {} }}",
                 entity.replace("'consumers'", "'of_another_plugin'")
             ),
-            "",
+            NO_FINDING,
         ),
-        ("3.9", "daos.lua", "return {}".into(), ""),
+        ("3.9", "daos.lua", "return {}".into(), NO_FINDING),
         ("3.9", "daos.lua", "return 5".into(), "DAOS_INVALID"),
         (
             "3.9",
             "api.lua",
             "return { ['/things'] = { GET = function() end } }".into(),
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",
@@ -687,20 +705,25 @@ fn daos_and_api_get_the_error_that_their_kong_would_report() {
             "MODULE_NOT_FOUND",
         ),
         ("3.9", "api.lua", "error('x')".into(), "LOAD_ERROR"),
-        ("3.9", "api.lua", "kong.cache:get('x') return {}".into(), ""),
+        (
+            "3.9",
+            "api.lua",
+            "kong.cache:get('x') return {}".into(),
+            NO_FINDING,
+        ),
         (
             "3.9",
             "migrations/postgres.lua",
             "return { { name = '2016', up = '' } }".into(),
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",
             "api.lua",
             "local host = ngx.var.host return {}".into(),
-            "",
+            NO_FINDING,
         ),
-        ("3.9", "migrations/init.lua", "return {}".into(), ""),
+        ("3.9", "migrations/init.lua", "return {}".into(), NO_FINDING),
     ] {
         let files = [
             ("handler.lua", HANDLER),
@@ -718,7 +741,11 @@ fn daos_and_api_get_the_error_that_their_kong_would_report() {
 #[test]
 fn invalid_migrations_are_only_warnings() {
     for (kong, step, expected) in [
-        ("3.9", "return { postgres = { up = 'select 1' } }", ""),
+        (
+            "3.9",
+            "return { postgres = { up = 'select 1' } }",
+            NO_FINDING,
+        ),
         (
             "3.9",
             "return { postgres = { up = '' }, cassandra = { up = '' } }",
@@ -727,7 +754,7 @@ fn invalid_migrations_are_only_warnings() {
         (
             "3.3",
             "return { postgres = { up = '' }, cassandra = { up = '' } }",
-            "",
+            NO_FINDING,
         ),
         (
             "3.9",

@@ -2,8 +2,10 @@
 //!
 //! The linter runs for the current and for the target version, and the findings are compared:
 //!
-//! - A module that only the target lacks, or has itself, is an error, even if Kong would start.
-//! - An error for both versions becomes a warning. The release does run, so the linter is wrong.
+//! - The release requires a module that only the target lacks, or brings a module that only the
+//!   target ships too. That is an error, even if Kong would start.
+//! - The linter reports an error for both versions. That becomes a warning: the release does run on
+//!   the current version, so the linter must be wrong.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +26,8 @@ pub struct UpgradeCheck<'a> {
 }
 
 impl UpgradeCheck<'_> {
-    /// The report for a release. `current_kong`: another version that runs it. `group`: the
-    /// releases that Kong loads with it.
+    /// Lints a release for the target version. `current_kong` is the version that runs the release
+    /// now, if there is one to compare with. `group` has the releases that Kong loads with it.
     ///
     /// # Errors
     /// Those of starting a process.
@@ -117,17 +119,12 @@ impl UpgradeCheck<'_> {
             return;
         }
 
-        // The running version does not have this finding, or there is none to compare with. Only a
-        // comparison shows that the upgrade is the cause, so most rules need one to become errors.
-        match (current_report, &finding.rule) {
-            (_, Code::MODULE_GONE)
-            | (Some(_), Code::DEPENDENCY | Code::MODULE_TAKEN | Code::MIGRATIONS_INVALID) => {
-                finding.severity = Severity::Error;
-            }
-            (None, Code::MODULE_TAKEN) | (Some(_), Code::DEPENDENCY_OPTIONAL) => {
-                finding.severity = Severity::Warning;
-            }
-            _ => {}
+        let raised_severity = match current_report {
+            Some(_) => severity_if_caused_by_upgrade(&finding.rule),
+            None => severity_without_comparison(&finding.rule),
+        };
+        if let Some(severity) = raised_severity {
+            finding.severity = severity;
         }
     }
 
@@ -174,18 +171,38 @@ impl UpgradeCheck<'_> {
 const TRY_ONE_NODE_HELP: &str =
     "upgrade Kong on one node first, and see kctl status before you restart it";
 
+/// The severity of a finding that the target version has and the current one does not. `None` keeps
+/// the rule's usual severity.
+fn severity_if_caused_by_upgrade(rule: &Code) -> Option<Severity> {
+    match rule {
+        Code::MODULE_GONE | Code::DEPENDENCY | Code::MODULE_TAKEN | Code::MIGRATIONS_INVALID => {
+            Some(Severity::Error)
+        }
+        Code::DEPENDENCY_OPTIONAL => Some(Severity::Warning),
+        _ => None,
+    }
+}
+
+/// The severity of a finding if there is no current version to compare with. The upgrade may not be
+/// the cause then, so fewer rules are raised. `None` keeps the rule's usual severity.
+fn severity_without_comparison(rule: &Code) -> Option<Severity> {
+    match rule {
+        Code::MODULE_GONE => Some(Severity::Error),
+        Code::MODULE_TAKEN => Some(Severity::Warning),
+        _ => None,
+    }
+}
+
 /// The files of other releases that `package` requires, directly or not. All plugins of a Kong
 /// share their modules.
 fn find_borrowed_files(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
-    let others = group.iter().filter(|other| other.plugin != package.plugin);
-    // `installed_files` yields the paths of `files`, then those of `extras`.
-    let files = others.flat_map(|other| {
-        other
-            .installed_files()
-            .zip(other.files.iter().chain(&other.extras))
-    });
-    let mut available_files: BTreeMap<String, &PackagedFile> =
-        files.map(|((path, _), file)| (path, file)).collect();
+    let mut available_files: BTreeMap<String, &PackagedFile> = BTreeMap::new();
+    for other in group.iter().filter(|other| other.plugin != package.plugin) {
+        // `installed_files` yields the paths of `files`, then those of `extras`.
+        let paths = other.installed_files().map(|(path, _)| path);
+        let files = other.files.iter().chain(&other.extras);
+        available_files.extend(paths.zip(files));
+    }
     // The package's own files need not be borrowed, and are where the search begins.
     let mut pending_sources = Vec::new();
     for (path, bytes) in package.installed_files() {

@@ -5,6 +5,9 @@
 //! (`kctl_sandbox::kong::prelude`), so a change there can change lint results.
 //!
 //! The Lua scripts get one table, `host`, through which they read the job and send their results.
+//!
+//! This file runs in the linter's child process. A `sink` sends each message to the parent, and the
+//! *budget* is the number of instructions that Lua may still execute.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -53,26 +56,11 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
         .map(str::to_owned)
         .collect();
 
-    // First load the plugin. Its findings pass through this sink, which corrects their rule and
-    // remembers the missing modules, so that the scan does not report them again.
+    // First load the plugin. Remember the missing modules, so that the scan does not report them
+    // again.
     let missing_modules = Rc::new(RefCell::new(BTreeSet::new()));
-    let loading_sink: LineSink = Rc::new({
-        let missing_modules = Rc::clone(&missing_modules);
-        let sink = Rc::clone(&sink);
-        move |mut line| {
-            if let ChildMessage::Found(finding) = &mut line {
-                // Loading did not reach this file, but the scan knows that a request would.
-                if finding.rule == Code::SYNTAX_ERROR_UNUSED && needed_files.contains(&finding.file)
-                {
-                    finding.rule = Code::SYNTAX_ERROR;
-                }
-                if let Some(module) = parse_lua_missing_module(&finding.message) {
-                    missing_modules.borrow_mut().insert(module);
-                }
-            }
-            sink(line);
-        }
-    });
+    let loading_sink =
+        create_loading_sink(Rc::clone(&sink), needed_files, Rc::clone(&missing_modules));
 
     let vm = match run(JUDGE, &sources, job, &files, &loading_sink) {
         Ok(vm) => vm,
@@ -93,6 +81,28 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
             sink(ChildMessage::Found(finding));
         }
     }
+}
+
+/// Wraps `sink` for the findings that arise while the plugin loads. The wrapper makes a syntax
+/// error in one of the `needed_files` fatal, and adds each module that Lua did not find to
+/// `missing_modules`.
+fn create_loading_sink(
+    sink: LineSink,
+    needed_files: BTreeSet<String>,
+    missing_modules: Rc<RefCell<BTreeSet<String>>>,
+) -> LineSink {
+    Rc::new(move |mut message: ChildMessage| {
+        if let ChildMessage::Found(finding) = &mut message {
+            // Loading did not reach this file, but the scan knows that a request would.
+            if finding.rule == Code::SYNTAX_ERROR_UNUSED && needed_files.contains(&finding.file) {
+                finding.rule = Code::SYNTAX_ERROR;
+            }
+            if let Some(module) = parse_lua_missing_module(&finding.message) {
+                missing_modules.borrow_mut().insert(module);
+            }
+        }
+        sink(message);
+    })
 }
 
 /// Reads the name from Lua's standard error `module 'NAME' not found`.
@@ -125,6 +135,7 @@ fn run(
     add_facts(&lua, &host, job)?;
     add_file_access(&lua, &host, job, files)?;
     add_reporting(&lua, &host, sink, &budget)?;
+    // `host.always_requires(file, module)` tells whether running the file always loads the module.
     let unconditional = sources.unconditional_requires();
     let always_requires = move |_: &Lua, pair: (String, String)| Ok(unconditional.contains(&pair));
     host.set("always_requires", lua.create_function(always_requires)?)?;
@@ -150,26 +161,15 @@ fn run(
     };
     host.set("loading", create_sender(&lua, sink, loading)?)?;
 
-    // The script catches the plugin's errors, so one that arrives here is no verdict on it.
+    // The script catches the plugin's errors. An error that arrives here is the linter's own.
     let outcome = chunk(script, "judge")?.call::<()>((
         &host,
         &environment,
         meta,
         version.get::<Function>("clean")?,
     ));
-    if let Err(e) = outcome {
-        let message = first_line(&e);
-        let rule = if matches!(e, mlua::Error::MemoryError(_)) {
-            Code::LOAD_CRASHED
-        } else {
-            Code::LOAD_UNCERTAIN
-        };
-        sink(finding_message(
-            rule,
-            "",
-            0,
-            format!("the linter failed: {message}"),
-        ));
+    if let Err(error) = outcome {
+        sink(script_failure_message(&error));
     }
 
     // The scan still calls `kong_includes`, which must not run out of instructions.
@@ -187,7 +187,7 @@ fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     kong.set("major", job.kong.major)?;
     kong.set("minor", job.kong.minor)?;
     kong.set("number", job.kong.number())?;
-    kong.set("is_known", is_known(job))?;
+    kong.set("is_known", knows_rules_of_kong(job))?;
     host.set("kong", kong)?;
     host.set("plugin", job.plugin.as_str())?;
     host.set("null", LuaValue::NULL)?;
@@ -219,7 +219,7 @@ fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
 }
 
 /// Whether the linter knows the rules of this Kong. Later versions and Enterprise have more.
-fn is_known(job: &PluginJob) -> bool {
+fn knows_rules_of_kong(job: &PluginJob) -> bool {
     // Enterprise has four numbers, as in 3.4.3.5.
     let is_open_source = job.known.version.split('.').count() <= 3;
     is_open_source && job.kong.number() <= KongTarget::default().number()
@@ -304,6 +304,7 @@ fn add_reporting(
         lua.create_function(move |_, ()| Ok(shared_budget.is_spent()))?,
     )?;
 
+    // Lua calls `host.foreign` for a module that neither the plugin nor Kong has.
     let needs_sink = Rc::clone(sink);
     host.set(
         "foreign",
@@ -349,11 +350,24 @@ fn finding_message(rule: Code, file: &str, line: u32, message: String) -> ChildM
     })
 }
 
+/// A finding about the whole plugin, which has neither a file nor a line.
+fn plugin_finding_message(rule: Code, message: String) -> ChildMessage {
+    finding_message(rule, "", 0, message)
+}
+
+/// The finding for an error that ended the linter's own script.
+fn script_failure_message(error: &mlua::Error) -> ChildMessage {
+    let rule = match error {
+        mlua::Error::MemoryError(_) => Code::LOAD_CRASHED,
+        _ => Code::LOAD_UNCERTAIN,
+    };
+    plugin_finding_message(rule, format!("the linter failed: {}", first_line(error)))
+}
+
+/// The finding for an error in setting up the simulated Kong.
 fn crash_message(error: &mlua::Error) -> ChildMessage {
-    finding_message(
+    plugin_finding_message(
         Code::LOAD_CRASHED,
-        "",
-        0,
         format!("Lua failed: {}", first_line(error)),
     )
 }

@@ -13,6 +13,15 @@ use kctl_shared::codes::Code;
 use super::{Sources, plugin_of};
 use crate::lint::job::RawFinding;
 
+/// How the plugin uses one of its files on this version of Kong.
+#[derive(Clone, Copy)]
+struct FileUsage {
+    /// The plugin loads the file, or may require it later without a `pcall`.
+    is_needed: bool,
+    /// The file ran to its end when the linter loaded the plugin.
+    has_run: bool,
+}
+
 impl Sources<'_> {
     /// Whether the name belongs to Kong itself, but neither this version nor the plugin has such a
     /// module.
@@ -35,53 +44,65 @@ impl Sources<'_> {
         has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
         let needed = self.find_needed_files(has_run);
-        // A computed name may stand for any file that no constant name reaches.
-        let mut requires = needed
-            .iter()
-            .filter_map(|file| self.scans.get(file))
-            .flat_map(|scan| &scan.requires);
-        let has_computed_require =
-            requires.any(|require| require.module.is_none() && !require.optional);
+        let has_computed_require = self.has_computed_require(&needed);
 
-        let kong = self.job.kong;
         let mut findings = Vec::new();
         for (file, scan) in &self.scans {
-            let is_needed =
-                needed.contains(file) || (has_computed_require && !reachable.contains(file));
+            // A computed name may stand for any file that no constant name reaches.
+            let may_be_required = has_computed_require && !reachable.contains(file);
+            let usage = FileUsage {
+                is_needed: needed.contains(file) || may_be_required,
+                has_run: has_run(file),
+            };
             let mut reported = BTreeSet::new();
             for require in &scan.requires {
-                let Some(module) = require.module.as_deref() else {
-                    continue;
-                };
-                if !self.is_gone(module) || self.is_fallback(require, module, scan) {
-                    continue;
-                }
-
-                let (rule, message) = if require.optional {
-                    (
-                        Code::DEPENDENCY_OPTIONAL,
-                        format!("{module} is used if it exists; Kong {kong} does not have it"),
-                    )
-                } else if has_run(file) && is_top_level_branch(require) {
-                    // Loading went past it, so this version does not take that branch.
-                    continue;
-                } else if is_needed {
-                    (
-                        Code::MODULE_GONE,
-                        format!("{module} is required, but Kong {kong} does not have it"),
-                    )
-                } else {
-                    (
-                        Code::DEPENDENCY_OPTIONAL,
-                        format!("this file needs {module}, which Kong {kong} does not have"),
-                    )
-                };
-                if reported.insert(message.clone()) {
+                if let Some((rule, message)) = self.describe_gone_module(require, scan, usage)
+                    && reported.insert(message.clone())
+                {
                     findings.push(RawFinding::of_require(rule, file, require, message));
                 }
             }
         }
         findings
+    }
+
+    /// Whether one of the files requires a module by a computed name, without a `pcall`.
+    fn has_computed_require(&self, files: &BTreeSet<&str>) -> bool {
+        self.scans
+            .iter()
+            .filter(|(file, _)| files.contains(**file))
+            .flat_map(|(_, scan)| &scan.requires)
+            .any(|require| require.module.is_none() && !require.optional)
+    }
+
+    /// Returns the rule and the message for a `require` in the file of `scan`. `None` if its module
+    /// is not gone, or if the plugin avoids the module on this version of Kong.
+    fn describe_gone_module(
+        &self,
+        require: &Require,
+        scan: &Scan,
+        usage: FileUsage,
+    ) -> Option<(Code, String)> {
+        let module = require.module.as_deref()?;
+        if !self.is_gone(module) || self.is_fallback(require, module, scan) {
+            return None;
+        }
+
+        let kong = self.job.kong;
+        if require.optional {
+            let message = format!("{module} is used if it exists; Kong {kong} does not have it");
+            return Some((Code::DEPENDENCY_OPTIONAL, message));
+        }
+        // The file ran to its end without the module, so this version does not take that branch.
+        if usage.has_run && is_top_level_branch(require) {
+            return None;
+        }
+        if usage.is_needed {
+            let message = format!("{module} is required, but Kong {kong} does not have it");
+            return Some((Code::MODULE_GONE, message));
+        }
+        let message = format!("this file needs {module}, which Kong {kong} does not have");
+        Some((Code::DEPENDENCY_OPTIONAL, message))
     }
 
     /// The files that the plugin needs on this version of Kong: those that were loaded, and those
@@ -107,7 +128,7 @@ impl Sources<'_> {
         (require.optional || require.conditional) && file.modules().any(replaces)
     }
 
-    /// Modules beside the plugin that Kong has too; only the first of each library.
+    /// Reports the packed library modules that Kong has too, with one finding for each library.
     pub(super) fn find_taken_modules(&self) -> Vec<RawFinding> {
         let kong = self.job.kong;
         let mut libraries = BTreeSet::new();

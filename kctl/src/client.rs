@@ -322,22 +322,30 @@ struct LeaderSearch<'a> {
 }
 
 impl LeaderSearch<'_> {
+    /// Returns the leader that the last member named, else the next endpoint in turn.
+    fn take_next_url(&mut self) -> String {
+        if let Some(leader) = self.leader.take() {
+            return leader;
+        }
+        let endpoints = &self.client.context.endpoints;
+        let index = self.endpoint_tries % endpoints.len();
+        self.endpoint_tries += 1;
+        endpoints[index].clone()
+    }
+
     async fn connect(&mut self) -> Result<Connection, Fault> {
         loop {
-            let endpoints = &self.client.context.endpoints;
-            self.url = self.leader.take().unwrap_or_else(|| {
-                self.endpoint_tries += 1;
-                endpoints[(self.endpoint_tries - 1) % endpoints.len()].clone()
-            });
+            self.url = self.take_next_url();
             match self.client.connect(&self.url).await {
                 Ok(channel) => {
                     return Ok(InterceptedService::new(channel, self.client.caller.clone()));
                 }
-                Err(fault) => self.prepare_retry(fault).await?,
+                Err(fault) => self.pause_or_give_up(fault).await?,
             }
         }
     }
 
+    /// Records a member's error and the leader that it names. `Ok` means that the caller retries.
     async fn handle_error(&mut self, status: &Status) -> Result<(), Fault> {
         let (mut fault, leader) = Fault::from_status(status);
         if fault.code == Code::UNREACHABLE && !is_encrypted(&self.url) {
@@ -345,11 +353,11 @@ impl LeaderSearch<'_> {
         }
         self.leader = leader.filter(|l| *l != self.url);
         self.last_member_fault = Some(fault.clone());
-        self.prepare_retry(fault).await
+        self.pause_or_give_up(fault).await
     }
 
     /// Pauses before the next try; returns the fault if a retry is pointless or time is up.
-    async fn prepare_retry(&mut self, fault: Fault) -> Result<(), Fault> {
+    async fn pause_or_give_up(&mut self, fault: Fault) -> Result<(), Fault> {
         let endpoints = &self.client.context.endpoints;
         let is_temporary = matches!(
             fault.code,

@@ -48,6 +48,22 @@ pub struct Context {
 }
 
 impl Context {
+    /// The stored token, unless it is missing or malformed.
+    fn parse_token(&self) -> Option<Token> {
+        self.token.as_deref()?.parse().ok()
+    }
+
+    /// Whether this context is for the cluster at `url` that issued `token`. The URL alone does not
+    /// tell, because a forwarded port may lead to another cluster each time. So the tokens must
+    /// also name the same certificate authority.
+    fn is_cluster_of(&self, url: &str, token: &Token) -> bool {
+        let has_url = self.endpoints.iter().any(|endpoint| endpoint == url);
+        has_url
+            && self
+                .parse_token()
+                .is_none_or(|stored| stored.pin() == token.pin())
+    }
+
     /// The TLS settings for connections to the members. A token has the fingerprint of its
     /// cluster's authority (the *pin*), so `ca` may be missing.
     ///
@@ -65,11 +81,8 @@ impl Context {
                 .hint("correct `ca`")
             })?,
         };
-        let token = self
-            .token
-            .as_deref()
-            .and_then(|token| token.parse::<Token>().ok());
-        let pins = token.and_then(|token| token.pin()).into_iter().collect();
+        let pin = self.parse_token().and_then(|token| token.pin());
+        let pins = pin.into_iter().collect();
         // With one https:// endpoint, always use TLS. A leader may still be named with http:// if
         // its cluster was encrypted after it was created.
         let always = self.endpoints.iter().any(|url| endpoint::is_encrypted(url));
@@ -90,8 +103,8 @@ fn config_path() -> Option<PathBuf> {
     Some(std::env::home_dir()?.join(".config/kctl/config.toml"))
 }
 
-/// Reads the table `[rocks]`. A file without it may be invalid, because packing and linting need
-/// nothing else from the file.
+/// Reads the table `[rocks]`. A file without the word "rocks" is not parsed, so that its errors do
+/// not stop packing and linting, which need nothing else from it.
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
@@ -237,16 +250,7 @@ pub fn choose_name(global: &Global) -> Result<String, Fault> {
 pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Result<String, Fault> {
     let current = choose_name(global)?;
     let contexts = load_file()?.contexts;
-    // A forwarded port may lead to another cluster each time, so the authority has to be the same
-    // too.
-    let is_same_cluster = |context: &Context| {
-        let stored = context
-            .token
-            .as_deref()
-            .and_then(|stored| stored.parse::<Token>().ok());
-        context.endpoints.iter().any(|endpoint| endpoint == url)
-            && stored.is_none_or(|stored| stored.pin() == token.pin())
-    };
+    let is_same_cluster = |context: &Context| context.is_cluster_of(url, token);
     if global.context.is_some() || contexts.get(&current).is_none_or(is_same_cluster) {
         return Ok(current);
     }
@@ -259,11 +263,13 @@ pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Resul
 
     // A new cluster is named after its `host:port`, with a number if that name is taken.
     let address = url.split('/').nth(2).unwrap_or(url);
-    let mut names = std::iter::once(address.to_owned())
-        .chain((2..).map(|number| format!("{address}-{number}")));
-    Ok(names
-        .find(|name| !contexts.contains_key(name))
-        .unwrap_or(current))
+    let mut name = address.to_owned();
+    let mut number = 1;
+    while contexts.contains_key(&name) {
+        number += 1;
+        name = format!("{address}-{number}");
+    }
+    Ok(name)
 }
 
 /// Changes the configuration file, and keeps everything else in it, comments included. Only its

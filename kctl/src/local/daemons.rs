@@ -2,6 +2,9 @@
 //!
 //! Each has a thread of its own, because the command blocks while it lints or asks a question. The
 //! agent's thread also handles signals, so that it can end its child processes before kctl exits.
+//!
+//! With `--local`, kctl manages the Kong of this machine without a cluster. For the length of one
+//! command, it is itself the control plane (one *member*) and the node's *agent*.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -58,6 +61,13 @@ pub struct Daemons {
     _kong_lock: DirectoryLock,
 }
 
+/// How a daemon's thread ends without an error.
+enum DaemonEnd {
+    Stopped,
+    /// The process has received this signal, and has to exit.
+    Signal(SignalKind),
+}
+
 /// The member's addresses exist only inside this process.
 fn address(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
@@ -92,6 +102,7 @@ fn member_config(directory: &Directory) -> MemberConfig {
 }
 
 impl Daemons {
+    /// Starts both threads. `config` is the agent's, and `lock` keeps other agents away from Kong.
     pub fn start(
         directory: &Directory,
         (config, lock): (Config, DirectoryLock),
@@ -104,7 +115,8 @@ impl Daemons {
         let client = Client::local(url.clone(), network.clone())?;
         let (failure_sender, failure) = watch::channel(None);
 
-        // The member needs no stop: it has synced all that it acknowledged.
+        // The member is never stopped, and ends with the process. That loses nothing, because it
+        // syncs each write to disk before it acknowledges it.
         let ports = ports::Ports {
             network: network.clone(),
             ..ports::Ports::default()
@@ -112,7 +124,7 @@ impl Daemons {
         spawn(failure_sender.clone(), async move || {
             server::run(member, ports, CancellationToken::new())
                 .await
-                .map(|()| None)
+                .map(|()| DaemonEnd::Stopped)
         })?;
 
         // The agent may repair Kong only in a command that changes it anyway.
@@ -182,7 +194,8 @@ impl Daemons {
     pub fn stop(self) {
         self.stop.cancel();
         let _crashed = self.agent.join();
-        // A scratch Kong of a killed command may have been starting when this one began.
+        // A killed command may have left a scratch Kong, the temporary Kong that tests plugins.
+        // Look for it now, because it may still have been starting when this command began.
         scratch::remove_leftovers(&self.prefix);
     }
 }
@@ -200,7 +213,7 @@ struct EmbeddedAgent {
 
 impl EmbeddedAgent {
     /// Runs the agent until it fails or is stopped, or until a signal arrives, which it returns.
-    async fn run(self) -> Result<Option<SignalKind>, Fault> {
+    async fn run(self) -> Result<DaemonEnd, Fault> {
         let (rejection, rejections) = watch::channel(None);
         let agent = async {
             // Wait for the leader here: an agent that finds none pauses before its next try.
@@ -220,10 +233,10 @@ impl EmbeddedAgent {
             entry::run(self.config, ports, CancellationToken::new()).await
         };
         tokio::select! {
-            result = agent => result.map(|()| None),
+            result = agent => result.map(|()| DaemonEnd::Stopped),
             Some(fault) = wait_for_permanent_rejection(rejections) => Err(fault),
-            () = self.stop.cancelled() => Ok(None),
-            signal = wait_for_exit_signal(&self.client) => signal.map(Some),
+            () = self.stop.cancelled() => Ok(DaemonEnd::Stopped),
+            signal = wait_for_exit_signal(&self.client) => signal.map(DaemonEnd::Signal),
         }
     }
 }
@@ -231,7 +244,7 @@ impl EmbeddedAgent {
 /// Runs `daemon` on a new thread. If it returns a signal, the process exits.
 fn spawn(
     failure_sender: watch::Sender<Option<Fault>>,
-    daemon: impl AsyncFnOnce() -> Result<Option<SignalKind>, Fault> + Send + 'static,
+    daemon: impl AsyncFnOnce() -> Result<DaemonEnd, Fault> + Send + 'static,
 ) -> Result<JoinHandle<()>, Fault> {
     let internal = |error: std::io::Error| {
         Fault::new(Code::INTERNAL, format!("cannot start a thread: {error}"))
@@ -243,11 +256,13 @@ fn spawn(
     let thread_main = move || {
         let result =
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(daemon())));
-        // This ends the agent's commands and its scratch Kong.
+        // Dropping the runtime's tasks ends the agent's child processes.
         drop(runtime);
         match result.unwrap_or_else(|_| Err(crash_error())) {
-            Ok(Some(signal)) => std::process::exit(SIGNAL_EXIT_BASE + signal.as_raw_value()),
-            Ok(None) => {}
+            Ok(DaemonEnd::Signal(signal)) => {
+                std::process::exit(SIGNAL_EXIT_BASE + signal.as_raw_value())
+            }
+            Ok(DaemonEnd::Stopped) => {}
             Err(fault) => drop(failure_sender.send_replace(Some(fault))),
         }
     };
@@ -317,8 +332,8 @@ async fn poll_until(
         })
 }
 
-/// Returns the signal that ends the command. The first Ctrl-C lets a change go on: it may be about
-/// to be rolled back.
+/// Returns the signal that ends the command. During a change, the first Ctrl-C only prints a note,
+/// because the agent may still have to roll the change back.
 async fn wait_for_exit_signal(client: &Client) -> Result<SignalKind, Fault> {
     let kinds = [
         SignalKind::interrupt(),

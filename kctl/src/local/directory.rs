@@ -45,15 +45,23 @@ pub fn find_lua_dirs(conf: &Path) -> Vec<PathBuf> {
     let path = file
         .and_then(|file| file.conf.get("lua_package_path"))
         .unwrap_or_default();
-    let parents = path
-        .split(';')
-        .filter_map(|entry| Path::new(entry.trim().strip_suffix("/?.lua")?).parent());
-    let dirs = parents
-        .filter(|parent| parent.ends_with("gen"))
-        .filter_map(Path::parent);
-    dirs.filter(|dir| dir.join("store").is_dir())
+    path.split(';')
+        .filter_map(parse_lua_dir)
+        // kctl keeps the plugins' files in `LUA_DIR/store`.
+        .filter(|dir| dir.join("store").is_dir())
         .map(Path::to_owned)
         .collect()
+}
+
+/// Returns `LUA_DIR` if an entry of `lua_package_path` has the form `LUA_DIR/gen/N/?.lua`.
+fn parse_lua_dir(entry: &str) -> Option<&Path> {
+    let numbered_dir = Path::new(entry.trim().strip_suffix("/?.lua")?);
+    let gen_dir = numbered_dir.parent()?;
+    if gen_dir.ends_with("gen") {
+        gen_dir.parent()
+    } else {
+        None
+    }
 }
 
 /// The directory of `--local` that has this Lua directory, unless an agent has taken it over.
@@ -70,13 +78,17 @@ fn choose_root() -> Option<PathBuf> {
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    let state_home =
-        || variable("XDG_STATE_HOME").or_else(|| Some(std::env::home_dir()?.join(".local/state")));
-    match variable(VARIABLE) {
-        None if rustix::process::geteuid().is_root() => Some("/var/lib/kctl-local".into()),
-        None => Some(state_home()?.join("kctl")),
-        given => given,
+    if let Some(root) = variable(VARIABLE) {
+        return Some(root);
     }
+    if rustix::process::geteuid().is_root() {
+        return Some("/var/lib/kctl-local".into());
+    }
+    let state_home = match variable("XDG_STATE_HOME") {
+        Some(directory) => directory,
+        None => std::env::home_dir()?.join(".local/state"),
+    };
+    Some(state_home.join("kctl"))
 }
 
 fn directory_error(path: &Path, why: impl std::fmt::Display) -> Fault {
@@ -101,8 +113,8 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
     }
 
     let is_used = root.join("state").exists();
-    // Only a parent is open to others. Just warn: Kong loads plugins from the directory already,
-    // and their removal must work.
+    // If the directory is in use and only one of its parents is writable by others, just warn. Kong
+    // already loads plugins from it, and the user must be able to remove them.
     if is_used && metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0) {
         eprintln!(
             "▲ {exposure}, so others can replace {}; give that directory to root alone",
@@ -171,7 +183,8 @@ impl Directory {
             ));
         }
 
-        // Its owner decides which code Kong runs, and could not use the files of another user.
+        // Only the owner may use the directory: the owner controls which code Kong runs, and could
+        // not use files that another user creates there.
         let owner = fs::metadata(root)
             .map_err(|error| directory_error(root, error))?
             .uid();
@@ -191,7 +204,7 @@ impl Directory {
     /// Leaves no trace of a first command that failed before it stored anything.
     pub fn remove_if_empty(&self) {
         if self.is_empty() {
-            let _kept = guarded::remove_file(&self.root.join(LOCK_FILE))
+            let _best_effort = guarded::remove_file(&self.root.join(LOCK_FILE))
                 .and_then(|()| fs::remove_dir(&self.root));
         }
     }
@@ -232,7 +245,7 @@ impl Directory {
     /// `STATE_DIR`.
     pub fn prepare(&self, config: &str) -> Result<(), Fault> {
         let prepare = || -> io::Result<()> {
-            // `mktemp -d` closes a directory to Kong's workers.
+            // Kong's workers must read the directory, but one from `mktemp -d` has mode 0700.
             if self.is_empty() {
                 fs::set_permissions(&self.root, Permissions::from_mode(0o755))?;
             }
@@ -252,7 +265,7 @@ impl Directory {
     pub fn open_log(&self) -> Result<File, Fault> {
         let path = self.state().join("log");
         if fs::metadata(&path).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
-            let _kept = fs::rename(&path, path.with_extension("old"));
+            let _best_effort = fs::rename(&path, path.with_extension("old"));
         }
         File::options()
             .create(true)
@@ -308,7 +321,7 @@ impl Directory {
     /// Forgets the request id. The user has seen the result, so the same command again is a new
     /// one.
     pub fn end_command(&self) {
-        let _none = fs::remove_file(self.unfinished_file());
+        let _best_effort = fs::remove_file(self.unfinished_file());
     }
 
     fn unfinished_file(&self) -> PathBuf {

@@ -26,7 +26,8 @@ node = \"local\"
 [kong]
 ";
 
-/// The agent's configuration, and the lock that keeps other agents away from its Kong.
+/// Finds Kong and writes its paths to local.toml. Returns the configuration for the embedded agent,
+/// and the lock that keeps other agents away from this Kong.
 pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, DirectoryLock)> {
     let path = directory.config();
     let text = if path.exists() {
@@ -37,10 +38,10 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
     let stored = Config::parse(&text, &path)?.kong;
 
     let kong = discover(&stored, request).await?;
-    check_same_kong(directory, &stored, &kong)?;
-    check_no_agent(directory, &kong)?;
+    ensure_same_kong(directory, &stored, &kong)?;
+    ensure_no_agent(directory, &kong)?;
     let lock = DirectoryLock::acquire(&[&kong.prefix]).map_err(|_| agent_error(&kong))?;
-    check_user(&kong)?;
+    ensure_user_may_control(&kong)?;
 
     // Store the paths for later commands.
     let mut document: DocumentMut = text
@@ -79,7 +80,7 @@ async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installati
             .map(|prefix| prefix.components().collect())
             .or(stored_prefix),
         conf: conf.or(stored.conf.clone()),
-        // An upgrade of Kong may have moved it.
+        // Search for the executable again, because an upgrade of Kong may have moved it.
         bin: None,
         ..stored.clone()
     };
@@ -106,20 +107,20 @@ async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installati
     })
 }
 
-/// Fails if the directory has the plugins of another Kong. Without plugins it may change to
-/// another, so that a wrong `--conf` does no harm.
-fn check_same_kong(
+/// Fails if the directory has the plugins of another Kong. A directory that manages nothing yet may
+/// switch to another Kong, so that the user can correct a wrong `--conf`.
+fn ensure_same_kong(
     directory: &Directory,
     stored: &KongSection,
     kong: &Installation,
 ) -> Result<(), Fault> {
-    let Some(conf) = stored
-        .conf
-        .as_ref()
-        .filter(|conf| !process::is_same_path(conf, &kong.conf))
-    else {
+    let Some(conf) = &stored.conf else {
         return Ok(());
     };
+    if process::is_same_path(conf, &kong.conf) {
+        return Ok(());
+    }
+    // The agent's state file (the ledger) has the plugins and configurations that it manages.
     let spec = Ledger::peek(&directory.agent())
         .ok()
         .and_then(|state| state.spec);
@@ -138,7 +139,7 @@ fn check_same_kong(
 
 /// Fails if this Kong has an agent, even a stopped one, or plugins from another `--local`
 /// directory.
-fn check_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
+fn ensure_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
     if let Ok(agent) = Config::load(Path::new(AGENT_CONFIG))
         && let Ok(agent_kong) = agent.kong()
         && process::is_same_path(&agent_kong.prefix, &kong.prefix)
@@ -183,7 +184,7 @@ fn agent_error(kong: &Installation) -> Fault {
 }
 
 /// Fails if Kong runs as another user, unless kctl runs as root.
-fn check_user(kong: &Installation) -> Result<(), Fault> {
+fn ensure_user_may_control(kong: &Installation) -> Result<(), Fault> {
     let own_user = rustix::process::geteuid();
     match ProcessTree::of(&kong.prefix).map(|tree| tree.rights.user) {
         Some(user) if user != own_user.as_raw() && !own_user.is_root() => {

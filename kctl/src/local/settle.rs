@@ -1,8 +1,14 @@
-//! Waits until the embedded daemons of `--local` are idle.
+//! Waits until the control plane and the agent that `--local` runs inside this process are idle.
 //!
-//! They end with the command, so no process would continue their work. Before a command, kctl
-//! finishes what a killed one has left; afterwards it waits for the command's own work. Work that
-//! is blocked by an obstacle is left to a later command.
+//! Both end with the command, so no process would continue their work. Before a command, kctl
+//! finishes the work of an earlier command that was killed. Afterwards it waits for the command's
+//! own work.
+//!
+//! - An *obstacle* is a reason to wait that may not end without the user. kctl leaves the blocked
+//!   work to a later command.
+//! - *Old workers* are Kong's nginx workers from before a reload. They run until their connections
+//!   close.
+//! - A *plugin server* is the process that runs a plugin in Go.
 
 use std::time::Duration;
 
@@ -25,10 +31,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long an obstacle must last until kctl leaves the work to a later command. Some pass, such as
 /// a Kong that is unready after a reload.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for old workers, which a websocket can keep for days.
+/// How long a wait for old workers lasts until it counts as an obstacle. A websocket can keep them
+/// alive for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
-/// How long a command waits for the comparison of configurations. Another tool may keep undoing its
-/// repairs.
+/// How long a command waits while the agent compares Kong's plugin configurations with the declared
+/// ones. This may never end if another tool keeps undoing the agent's repairs.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an undo waits for the removals of earlier commands.
 const TIMEOUT_BEFORE_UNDO: Duration = Duration::from_secs(3);
@@ -79,23 +86,23 @@ pub async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(
     }
 
     for operation in unfinished {
-        let latest = client
-            .unary(
-                OperationApi::get,
-                GetOperationRequest {
-                    id: operation.id.clone(),
-                },
-            )
-            .await?;
-        let what = format!("{} {}", latest.kind, latest.plugins.join(" "));
-        if !progress::is_done(&latest) {
-            eprintln!(
-                "▲ {what} still waits: kctl operation status --local {}",
-                latest.id
-            );
-        } else if verdict::ensure_succeeded(client, &latest).is_ok() {
-            eprintln!("✔ finished   {what}");
-        }
+        report_earlier_operation(client, &operation.id).await?;
+    }
+    Ok(())
+}
+
+/// Prints whether the operation of an earlier command has succeeded, has failed or still waits.
+async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault> {
+    let request = GetOperationRequest { id: id.to_owned() };
+    let latest = client.unary(OperationApi::get, request).await?;
+    let what = format!("{} {}", latest.kind, latest.plugins.join(" "));
+    if !progress::is_done(&latest) {
+        eprintln!(
+            "▲ {what} still waits: kctl operation status --local {}",
+            latest.id
+        );
+    } else if verdict::ensure_succeeded(client, &latest).is_ok() {
+        eprintln!("✔ finished   {what}");
     }
     Ok(())
 }
@@ -139,8 +146,8 @@ pub async fn wait_for_migrations(gateway: &Kong) {
     );
 }
 
-/// Waits until the agent has ended the plugin servers of old workers, which it does after the last
-/// of them.
+/// Waits briefly until the agent has stopped the plugin servers that only old workers use. It does
+/// so once the last old worker has exited. Warns if such a server still runs.
 pub async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
     let start = Instant::now();
     let limit = if effect == Effect::Changes {
@@ -188,7 +195,10 @@ pub fn is_working(view: &StatusView) -> bool {
         .iter()
         .flat_map(|node| &node.plugins)
         .filter(|plugin| plugin.code.is_empty())
-        .any(|plugin| mark(&plugin.state).0 == Tone::Busy || plugin.state == StepWord::RollingBack);
+        .any(|plugin| {
+            let (tone, _symbol) = mark(&plugin.state);
+            tone == Tone::Busy || plugin.state == StepWord::RollingBack
+        });
     operation_advances || configs_advance || is_agent_busy
 }
 
@@ -203,6 +213,7 @@ fn ends_by_itself(wait: &WaitingOn) -> bool {
     }
 }
 
+/// Whether Kong runs, but a plugin on it differs from the desired state.
 fn needs_repair(node: &NodeView) -> bool {
     let differs = |state: &String| *state == StepWord::Pending || *state == StepWord::Drifted;
     node.kong_state == KongState::Running

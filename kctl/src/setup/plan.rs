@@ -225,10 +225,10 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
         plan.steps.push(Step::OwnDataDir(facts.data_dir.clone()));
     }
     if let Some(text) = &facts.new_config {
-        plan.write(MEMBER_CONFIG, text, Readers::Member(account));
+        plan.add_file(MEMBER_CONFIG, text, Readers::Member(account));
     }
 
-    plan.install(machine, &[Service::Member]);
+    plan.add_install_steps(machine, &[Service::Member]);
     if let Some(units) = &machine.units {
         // Add a drop-in if the unit would run the member as the wrong user.
         let needs_user = match units.get(&Service::Member) {
@@ -239,14 +239,14 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
             None => account != Account::SystemUser,
         };
         if needs_user {
-            plan.drop_in(
+            plan.add_missing_drop_in(
                 machine,
                 Service::Member.unit(),
                 &format!("[Service]\nUser={account}\n"),
             );
         }
     }
-    plan.start(machine, Service::Member, facts.is_running, Some(account));
+    plan.add_start_steps(machine, Service::Member, facts.is_running, Some(account));
 
     if facts.is_first {
         plan.steps.push(Step::LogIn);
@@ -261,22 +261,22 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
 pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
     let mut plan = Plan::default();
 
-    // This also stores the node's spec. Without one, the boot gate would keep Kong from starting
+    // Joining stores the node's spec too. Without one, the boot gate would keep Kong from starting
     // while no member answers.
     if !facts.is_running {
         plan.steps.push(Step::Join);
     }
     if let AgentConfig::Missing(text) | AgentConfig::OtherToken(text) = &facts.config {
-        plan.write(AGENT_CONFIG, text, Readers::RootOnly);
+        plan.add_file(AGENT_CONFIG, text, Readers::RootOnly);
     }
     plan.steps.extend(facts.local.clone().map(Step::TakeOver));
-    // Beside a running agent the boot gate only checks, so it would reject a Kong that starts right
-    // after this command.
+    // Once the agent runs, the boot gate only checks the plugins and does not correct them. So
+    // correct them first, or the gate would reject a Kong that starts right after this command.
     if !facts.is_running && !facts.is_kong_running {
         plan.steps.push(Step::PrepareKong);
     }
 
-    plan.install(machine, &[Service::Agent, Service::Gate]);
+    plan.add_install_steps(machine, &[Service::Agent, Service::Gate]);
     let has_systemd = machine.units.is_some();
     let kong_unit = if has_systemd {
         facts.kong_unit.as_deref()
@@ -286,17 +286,17 @@ pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
     if let Some(kong) = kong_unit
         && !facts.has_gate
     {
-        plan.drop_in(machine, kong, GATE_DROP_IN);
+        plan.add_missing_drop_in(machine, kong, GATE_DROP_IN);
     }
-    // The agent's unit knows only the usual name.
+    // The agent's unit is tied to `kong.service`. A unit with another name needs a drop-in.
     if let Some(kong) = kong_unit.filter(|kong| *kong != "kong.service") {
-        plan.drop_in(
+        plan.add_missing_drop_in(
             machine,
             Service::Agent.unit(),
             &format!("[Unit]\nAfter={kong}\nPartOf={kong}\n"),
         );
     }
-    plan.start(machine, Service::Agent, facts.is_running, None);
+    plan.add_start_steps(machine, Service::Agent, facts.is_running, None);
 
     if kong_unit.is_none() {
         plan.warnings.push(format!(
@@ -310,7 +310,7 @@ pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
 }
 
 impl Plan {
-    fn write(&mut self, path: impl AsRef<Path>, text: &str, readers: Readers) {
+    fn add_file(&mut self, path: impl AsRef<Path>, text: &str, readers: Readers) {
         self.steps.push(Step::Write {
             path: path.as_ref().to_owned(),
             text: text.to_owned(),
@@ -318,15 +318,15 @@ impl Plan {
         });
     }
 
-    fn drop_in(&mut self, machine: &Machine, unit: &str, text: &str) {
+    fn add_missing_drop_in(&mut self, machine: &Machine, unit: &str, text: &str) {
         let path = files::drop_in_path(unit);
         if !machine.drop_ins.contains(&path) {
-            self.write(path, text, Readers::Everyone);
+            self.add_file(path, text, Readers::Everyone);
         }
     }
 
     /// Adds what a package would have installed: the executable, its link and the units.
-    fn install(&mut self, machine: &Machine, services: &[Service]) {
+    fn add_install_steps(&mut self, machine: &Machine, services: &[Service]) {
         let kctl = machine.bin.join("kctl");
         match &machine.executable {
             Executable::Installed => {}
@@ -353,7 +353,7 @@ impl Plan {
             .iter()
             .filter(|service| !units.contains_key(service))
         {
-            self.write(
+            self.add_file(
                 files::unit_path(service.unit()),
                 &service.unit_text(&machine.bin),
                 Readers::Everyone,
@@ -362,7 +362,7 @@ impl Plan {
     }
 
     /// Adds the steps that start the daemon, with or without systemd, and wait until it works.
-    fn start(
+    fn add_start_steps(
         &mut self,
         machine: &Machine,
         service: Service,

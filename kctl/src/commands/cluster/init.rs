@@ -193,7 +193,7 @@ async fn generate_config(
     };
 
     let (config, text) = config_with_id(FIRST_MEMBER_ID)?;
-    // A run that failed half-way has left the certificate, and the id in it.
+    // An earlier run may have failed after it got a certificate. Its member id is reused then.
     let certificate_subject = Keys::new(identity::load_certificates(&config)?)?
         .holder()
         .map(|holder| holder.subject);
@@ -215,6 +215,18 @@ async fn generate_config(
     }
 }
 
+/// The account that owns an existing store. The member keeps running as that account, even if it is
+/// not kctl's system user.
+fn find_store_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
+    match data_dir.metadata() {
+        Ok(metadata) if Some(metadata.uid()) != system_uid => Account::Owner {
+            uid: metadata.uid(),
+            gid: metadata.gid(),
+        },
+        _ => Account::SystemUser,
+    }
+}
+
 fn draw_member_id() -> u64 {
     let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
     MEMBER_IDS.start + random % (MEMBER_IDS.end - MEMBER_IDS.start)
@@ -230,7 +242,8 @@ impl Member<'_> {
         Client::with_machine_certificate(vec![self.url.clone()], self.certificates()?)
     }
 
-    /// Checks the token, and collects what the plan depends on.
+    /// Checks the join token, and collects what the plan depends on. `new_config` is the text of
+    /// member.toml if that file has yet to be written.
     async fn gather_facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
@@ -250,22 +263,16 @@ impl Member<'_> {
                 return Err(conflict_error(message, &start_over_hint(config)).into());
             }
             Some(_) => {}
-            // A context file that cannot be read would fail the login, at the very end.
+            // The first member ends with a login, which edits the user's configuration file. Fail
+            // now if that file cannot be read.
             None => drop(context::load_file()?),
         }
 
-        // An existing store keeps its owner, even if that is not kctl's system user.
         let user = machine::find_system_user();
-        let owner = config
-            .data_dir
-            .metadata()
-            .ok()
-            .map(|data_dir| (data_dir.uid(), data_dir.gid()));
-        let account = match owner {
-            Some((uid, gid)) if has_store && user.is_none_or(|(kctl_uid, _)| kctl_uid != uid) => {
-                Account::Owner { uid, gid }
-            }
-            _ => Account::SystemUser,
+        let account = if has_store {
+            find_store_owner(&config.data_dir, user.map(|(uid, _gid)| uid))
+        } else {
+            Account::SystemUser
         };
 
         Ok(MemberFacts {
@@ -281,7 +288,8 @@ impl Member<'_> {
         })
     }
 
-    /// Whether this member has its ports. Fails if another process has one of them.
+    /// Whether this member runs already, judged by whether its ports are taken. Fails if another
+    /// process has one of them. `is_configured` says that member.toml exists.
     async fn is_running(&self, is_configured: bool) -> Result<bool, Fault> {
         let listen = &self.config.listen;
         let find_bind_error = |address| {
@@ -304,7 +312,7 @@ impl Member<'_> {
             return Err(in_use
                 .hint("stop the process that has the port, or choose three others with --port"));
         }
-        // A member that starts has its ports before it answers.
+        // A starting member binds its ports before it can answer, so ask systemd first.
         let unit = Service::Member.unit();
         if machine::has_systemd() && machine::read_unit_property(unit, "SubState")? == "running" {
             return Ok(true);

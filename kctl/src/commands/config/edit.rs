@@ -32,29 +32,7 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         .and_then(|view| view.config)
         .unwrap_or(new);
 
-    // Start from the existing values, so that fields that the command does not name are kept.
-    let mut values: Value = serde_json::from_str(&config.config).unwrap_or_default();
-    // This copy also has the fields that the command resets with `null`, to check their names.
-    let mut with_nulls = values.clone();
-    for (path, text) in &args.values {
-        let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
-        // Kong stores a null, and fills in the default only for a field that is left out.
-        let result = if value.is_null() {
-            remove_field(&mut values, path);
-            Ok(())
-        } else {
-            set_field(&mut values, path, value.clone())
-        };
-        if let Err(part) = result.and_then(|()| set_field(&mut with_nulls, path, value)) {
-            let message = format!("{path}: {part} is not a record, so it has no fields");
-            return Err(CliError::usage(
-                Code::CONFIG_FIELD_INVALID,
-                message,
-                "see kctl config get",
-            ));
-        }
-    }
-
+    let EditedValues { values, with_nulls } = apply_assignments(&config.config, &args.values)?;
     config.config = values.to_string();
     config.enabled = args.enabled.or(config.enabled);
     config.instance_name = args.instance_name.unwrap_or(config.instance_name);
@@ -70,20 +48,57 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
 }
 
+/// A plugin's `config` after the assignments of the command line.
+struct EditedValues {
+    /// What kctl sends. `FIELD=null` resets a field, so that field is left out: Kong would store a
+    /// null, and fills in the default only for a missing field.
+    values: Value,
+    /// The same, but with each reset field as `null`, so that its name can be checked.
+    with_nulls: Value,
+}
+
+/// Applies each `PATH=TEXT` to the existing JSON. Fields that no assignment names are kept.
+fn apply_assignments(
+    existing_json: &str,
+    assignments: &[(String, String)],
+) -> Outcome<EditedValues> {
+    let mut values: Value = serde_json::from_str(existing_json).unwrap_or_default();
+    let mut with_nulls = values.clone();
+    for (path, text) in assignments {
+        let path_error = |part: &str| {
+            let message = format!("{path}: {part} is not a record, so it has no fields");
+            CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
+        };
+        // A text that is not JSON is a string.
+        let value: Value =
+            serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
+        if value.is_null() {
+            remove_field(&mut values, path);
+        } else {
+            set_field(&mut values, path, value.clone()).map_err(path_error)?;
+        }
+        set_field(&mut with_nulls, path, value).map_err(path_error)?;
+    }
+    Ok(EditedValues { values, with_nulls })
+}
+
 fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
     let Some(config) = &view.config else {
         return false;
     };
     let scope = scope_parts(config);
     let wanted_scope = scope_parts(wanted);
-    // One side may name an entity by id and the other by name. They are the same entities if the
-    // leader says that the configuration applies to the scope, and both have the same parts.
-    let is_equivalent = view.effective.is_some()
-        && scope.map(String::is_empty) == wanted_scope.map(String::is_empty);
+    // One side may name a route by id and the other by name, so the texts can differ. The scopes
+    // are still the same if the leader says that the configuration applies to the wanted scope, and
+    // both name the same kinds of entities.
+    let applies_to_wanted_scope = view.effective.is_some();
+    let names_same_kinds = scope.map(String::is_empty) == wanted_scope.map(String::is_empty);
+    let is_equivalent = applies_to_wanted_scope && names_same_kinds;
     config.plugin == wanted.plugin && (scope == wanted_scope || is_equivalent)
 }
 
-/// Rejects a misspelt field in `values`, which leaving it out of the request would hide.
+/// Fails if `values` has a field that the plugin's schema lacks. The real request leaves reset
+/// fields out, so a misspelt `FIELD=null` would otherwise go unnoticed.
 async fn check_field_names(
     ctx: &CommandContext,
     mut request: ConfigsRequest,
@@ -115,8 +130,8 @@ fn remove_field(values: &mut Value, path: &str) {
     }
 }
 
-/// Sets the field at a path such as `redis.host`. Fails with the part that is neither a record nor
-/// missing.
+/// Sets the field at a path such as `redis.host`, and creates missing records on the way. The error
+/// is the first part of the path whose parent is not a record.
 fn set_field<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a str> {
     if values.is_null() {
         *values = Value::Object(Map::new());

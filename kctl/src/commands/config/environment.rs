@@ -1,5 +1,8 @@
-//! Masks the values of `DECK_` variables in plans. Pipelines pass their secrets that way, and keep
-//! their logs.
+//! Masks the values of `DECK_` environment variables in the output of the commands that compare or
+//! change plugin configurations.
+//!
+//! A decK file (Kong's declarative configuration) can take values from such variables. CI pipelines
+//! pass their secrets that way and keep their logs, so kctl must not print the values.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +12,8 @@ use kctl_shared::proto::v1::ConfigComparison;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Shorter values, such as `5` or `off`, occur everywhere by chance. They are masked only if a file
-/// uses them, and only in values.
+/// Shorter texts, such as `5` or `off`, occur everywhere by chance. kctl masks one only if a file
+/// uses its variable, and only in the values of fields, not in names or messages.
 const MIN_DISTINCTIVE_LENGTH: usize = 5;
 
 /// The texts to mask.
@@ -29,11 +32,11 @@ impl EnvValues {
 
         let mut values = Self::default();
         for value in used.into_iter().chain(others) {
-            // The value is inserted before the file is parsed, so YAML can split, fold or unescape
-            // it.
+            // The value is inserted into the file's text before parsing, so YAML may split, fold or
+            // unescape it. Add what it becomes without quotes and within each kind of quotes.
             for quote in ["", "'", "\""] {
                 let parsed = declarative::read(&format!("{quote}{value}{quote}"));
-                values.add(&parsed.unwrap_or_default());
+                values.add_scalars(&parsed.unwrap_or_default());
             }
             values
                 .0
@@ -44,11 +47,11 @@ impl EnvValues {
     }
 
     /// Adds every scalar inside `value`.
-    fn add(&mut self, value: &Value) {
+    fn add_scalars(&mut self, value: &Value) {
         match value {
             Value::Null => {}
-            Value::Array(list) => list.iter().for_each(|inner| self.add(inner)),
-            Value::Object(map) => map.values().for_each(|inner| self.add(inner)),
+            Value::Array(list) => list.iter().for_each(|inner| self.add_scalars(inner)),
+            Value::Object(map) => map.values().for_each(|inner| self.add_scalars(inner)),
             Value::String(text) => drop(self.0.insert(text.trim().to_owned())),
             other => drop(self.0.insert(other.to_string())),
         }
@@ -70,7 +73,8 @@ impl EnvValues {
                 let new = serde_json::from_str(&field.new).unwrap_or_default();
                 let mut masked_old = self.mask_json(&old);
                 let masked_new = self.mask_json(&new);
-                // If the new value comes from a variable, the old one did too.
+                // If the new value comes from a variable, the old one may be a former secret that
+                // no variable has any more. So mask all of it.
                 if masked_new != new {
                     mask(&mut masked_old);
                 }
@@ -99,13 +103,14 @@ impl EnvValues {
         }
     }
 
+    /// Masks each value in `text` that has at least `min_length` bytes.
     fn replace_values(&self, text: &str, min_length: usize) -> String {
         let mut matches: Vec<_> = self
             .0
             .iter()
             .filter(|value| value.len() >= min_length && text.contains(*value))
             .collect();
-        // One value can contain another.
+        // Replace the longest value first, because it may contain a shorter one.
         matches.sort_by_key(|value| std::cmp::Reverse(value.len()));
         matches
             .into_iter()

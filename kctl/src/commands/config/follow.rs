@@ -2,6 +2,9 @@
 //!
 //! Each change makes a numbered revision of a group's configurations. Once Kong has it, the leader
 //! watches the traffic, and undoes the revision if it harms clients.
+//!
+//! That check of the traffic is the revision's *watch*. In this file, `own_revision` is the one
+//! that this command made. `newest` differs from it if an undo or another change has followed.
 
 use std::time::Duration;
 
@@ -21,8 +24,10 @@ use crate::progress::WaitThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Waits until Kong has the revision and its watch is over, and prints the result. Revision 0
-/// means that nothing had to be changed.
+/// The revision number with which the leader says that nothing had to be changed.
+const NO_NEW_REVISION: u32 = 0;
+
+/// Waits until Kong has the revision and its watch is over, and prints the result.
 pub async fn wait_and_print(
     ctx: &CommandContext,
     group: &str,
@@ -30,7 +35,7 @@ pub async fn wait_and_print(
     mut report: DiffOutput,
     flow: &FlowArgs,
 ) -> Outcome {
-    if revision == 0 {
+    if revision == NO_NEW_REVISION {
         return report.print(ctx);
     }
 
@@ -148,6 +153,7 @@ fn describe_result(
     } else {
         "▲"
     };
+    // `checked` describes the result of the watch, and is empty if there was no complete watch.
     let checked = match own_revision.checked.as_str() {
         "" if newest.number == revision => "not checked (a member runs an older kctl)",
         "" => "not checked (a newer revision came during the watch)",
@@ -173,12 +179,13 @@ fn describe_harm(
     let number = own_revision.number;
     let undo = SuggestedCommand::new("config undo").group(group);
     let history = SuggestedCommand::new("config history").group(group);
+    let was_undone = newest.undo_to == Some(number - 1) && newest.refused.is_empty();
     let outcome = match &own_revision.undo_error {
         Some(why) => format!(
             "✖ Revision {number} does harm, and kctl could not undo it: {}; try: {undo}",
             why.message
         ),
-        None if newest.undo_to == Some(number - 1) && newest.refused.is_empty() => {
+        None if was_undone => {
             format!("↺ Undone: the configurations are as before revision {number}.")
         }
         None => format!(

@@ -160,7 +160,7 @@ impl DiffOutput {
             text += &format!("after the installs: {later} of these plugins\n");
         }
         if !self.left_alone.is_empty() {
-            // The kinds are keys of the files, in whatever grammatical number.
+            // A kind is a key of the file, such as `routes`, so it is printed unchanged.
             let others: Vec<_> = self
                 .left_alone
                 .iter()
@@ -192,7 +192,8 @@ impl DiffOutput {
 }
 
 impl ProblemOutput {
-    /// Adds the file and line. The leader names a configuration only by its index in the request.
+    /// Adds the file and line to a problem. The leader names configurations only by their index in
+    /// the request: `index` has the problem, and `other` is a second one that is involved.
     fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
         let mut message = problem.message;
         if let Some(other) = problem

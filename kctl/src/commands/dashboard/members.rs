@@ -77,7 +77,7 @@ impl Members {
 
     pub async fn forward(&self, head: &Parts, body: Bytes) -> Result<Response, Fault> {
         let response = self.try_each(head, &body).await;
-        // All members may have been replaced since the start.
+        // The known members may all have been replaced. Fetch the list again, and repeat a read.
         if response.is_err() && head.method != Method::POST && self.refresh().await.is_ok() {
             return self.try_each(head, &body).await;
         }
@@ -88,6 +88,7 @@ impl Members {
     async fn try_each(&self, head: &Parts, body: &Bytes) -> Result<Response, Fault> {
         let urls = self.urls().clone();
         let mut failures = Vec::new();
+        // The last 503 answer. The browser gets it if no other member does better.
         let mut unavailable = None;
         for url in urls {
             let io = match self.client.open(&url).await {
@@ -145,15 +146,16 @@ impl Members {
 
         let headers = request.headers_mut();
         headers.clone_from(&head.headers);
-        // The referrer may be the one-time link.
-        let private = [
+        // These headers are about the browser's request to the proxy. The referrer may even contain
+        // the secret login link.
+        let browser_only = [
             header::COOKIE,
             header::ORIGIN,
             header::REFERER,
             header::CONTENT_LENGTH,
             header::EXPECT,
         ];
-        for name in HOP_BY_HOP.into_iter().chain(private) {
+        for name in HOP_BY_HOP.into_iter().chain(browser_only) {
             headers.remove(name);
         }
         headers.extend(self.credentials.clone());
@@ -191,26 +193,15 @@ async fn exchange(io: Io, request: Request<Body>) -> Result<Response, String> {
 /// first, because the members themselves may be out of reach. kctl assumes that its HTTP port has
 /// the same offset from its gRPC port as on the members.
 fn list_dashboard_urls(endpoints: &[String], members: &[MemberView]) -> Vec<String> {
-    fn split(url: &str) -> Option<(&str, i32)> {
-        let (host, port) = url.trim_end_matches('/').rsplit_once(':')?;
-        Some((host, port.parse().ok()?))
+    let mut urls = Vec::new();
+    if let Some(offset) = members.iter().find_map(http_port_offset) {
+        for endpoint in endpoints {
+            let is_member = members.iter().any(|member| member.address == *endpoint);
+            if !is_member && let Some(url) = shift_port(endpoint, offset) {
+                urls.push(url);
+            }
+        }
     }
-
-    let port_offset = members.iter().find_map(|member| {
-        let (_, http_port) = split(&member.http)?;
-        let (_, grpc_port) = split(&member.address)?;
-        Some(http_port - grpc_port)
-    });
-    let forwarded = endpoints
-        .iter()
-        .filter(|url| members.iter().all(|member| member.address != **url));
-    let forwarded = forwarded.filter_map(|url| {
-        let (host, port) = split(url)?;
-        Some(format!(
-            "{host}:{}",
-            u16::try_from(port + port_offset?).ok()?
-        ))
-    });
 
     let mut members: Vec<_> = members
         .iter()
@@ -223,9 +214,27 @@ fn list_dashboard_urls(endpoints: &[String], members: &[MemberView]) -> Vec<Stri
             member.state == MemberState::Unreachable,
         )
     });
-    forwarded
-        .chain(members.into_iter().map(|member| member.http.clone()))
-        .collect()
+    urls.extend(members.into_iter().map(|member| member.http.clone()));
+    urls
+}
+
+/// How far a member's HTTP port is above its gRPC port.
+fn http_port_offset(member: &MemberView) -> Option<i32> {
+    let (_, http_port) = split_off_port(&member.http)?;
+    let (_, grpc_port) = split_off_port(&member.address)?;
+    Some(http_port - grpc_port)
+}
+
+fn shift_port(url: &str, offset: i32) -> Option<String> {
+    let (host, port) = split_off_port(url)?;
+    let shifted_port = u16::try_from(port + offset).ok()?;
+    Some(format!("{host}:{shifted_port}"))
+}
+
+/// Splits `https://host:7101` into `https://host` and 7101.
+fn split_off_port(url: &str) -> Option<(&str, i32)> {
+    let (host, port) = url.trim_end_matches('/').rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
 }
 
 #[cfg(test)]

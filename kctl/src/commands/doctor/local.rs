@@ -45,55 +45,39 @@ struct Report {
     not_fixed: Option<String>,
 }
 
+/// What one examination of Kong has found.
+struct Diagnosis {
+    facts: Facts,
+    findings: Vec<Finding>,
+}
+
+/// What happened during `--fix`, besides the change in the diagnosis.
+#[derive(Default)]
+struct RepairOutcome {
+    /// A repair may add a plugin to Kong's list, see it fail, and take it out again. These are the
+    /// codes of such failures. They count as fixed too.
+    dropped_plugin_codes: Vec<Code>,
+    /// The error of the repair that ended the rounds.
+    failure: Option<String>,
+}
+
 pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     let location = locate_kong(args);
 
-    let (mut facts, mut findings) = examine(&location).await;
-    let initial_codes: Vec<Code> = findings.iter().map(|f| f.code.clone()).collect();
-    let mut not_fixed = None;
-    // A repair may add a plugin to Kong's list, see it fail, and take it out again. Such errors
-    // count as fixed too.
-    let mut codes_from_repairs = Vec::new();
-
-    if args.fix {
-        for round in 0..MAX_REPAIR_ROUNDS {
-            let repairs = select_repairable(&findings, args.migrations);
-            // Later rounds repair newly found problems. Stop if one needs a confirmation that
-            // cannot be given.
-            let repairs = match confirm_repairs(repairs, args.yes) {
-                Err(_) if round > 0 => break,
-                result => result?,
-            };
-            if repairs.is_empty() {
-                break;
-            }
-
-            let result = repair(
-                &location,
-                &facts,
-                &repairs,
-                args.migrations,
-                &print_progress,
-            )
-            .await;
-            (facts, findings) = examine(&location).await;
-            match result {
-                Ok(left_out) => {
-                    codes_from_repairs.extend(left_out.into_iter().map(|failure| failure.code))
-                }
-                Err(failure) => {
-                    not_fixed = Some(failure.to_string());
-                    break;
-                }
-            }
-        }
-    }
+    let mut diagnosis = examine(&location).await;
+    let initial_codes: Vec<Code> = diagnosis.findings.iter().map(|f| f.code.clone()).collect();
+    let repairs = if args.fix {
+        repair_in_rounds(&location, args, &mut diagnosis).await?
+    } else {
+        RepairOutcome::default()
+    };
+    let Diagnosis { facts, findings } = diagnosis;
 
     // A problem is fixed if the last diagnosis no longer finds it.
     let remaining_codes: Vec<&Code> = findings.iter().map(|f| &f.code).collect();
     let mut fixed: Vec<Code> = initial_codes
         .into_iter()
-        .chain(codes_from_repairs)
+        .chain(repairs.dropped_plugin_codes)
         .filter(|code| !remaining_codes.contains(&code))
         .collect();
     fixed.dedup();
@@ -103,11 +87,53 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         prefix: facts.prefix.clone(),
         passed: list_passed_checks(&facts, &findings),
         fixed,
-        not_fixed,
+        not_fixed: repairs.failure,
         findings,
     };
     printer.print_value(&report, report.status, || render_report(&report))?;
     fail_on_findings(&report.findings)
+}
+
+/// Repairs the findings, and replaces `diagnosis` with a new one after each round.
+async fn repair_in_rounds(
+    location: &KongLocation,
+    args: &DoctorArgs,
+    diagnosis: &mut Diagnosis,
+) -> Outcome<RepairOutcome> {
+    let mut outcome = RepairOutcome::default();
+    for round in 0..MAX_REPAIR_ROUNDS {
+        let repairable = select_repairable(&diagnosis.findings, args.migrations);
+        let repairs = match confirm_repairs(repairable, args.yes) {
+            Ok(repairs) => repairs,
+            Err(error) if round == 0 => return Err(error),
+            // Earlier rounds have made repairs, which the command still has to report.
+            Err(_) => break,
+        };
+        if repairs.is_empty() {
+            break;
+        }
+
+        let result = repair(
+            location,
+            &diagnosis.facts,
+            &repairs,
+            args.migrations,
+            &print_progress,
+        )
+        .await;
+        *diagnosis = examine(location).await;
+        match result {
+            Ok(plugin_failures) => {
+                let codes = plugin_failures.into_iter().map(|failure| failure.code);
+                outcome.dropped_plugin_codes.extend(codes);
+            }
+            Err(failure) => {
+                outcome.failure = Some(failure.to_string());
+                break;
+            }
+        }
+    }
+    Ok(outcome)
 }
 
 /// Finds Kong's files. The options override what kctl finds itself.
@@ -135,10 +161,10 @@ fn locate_kong(args: &DoctorArgs) -> KongLocation {
     }
 }
 
-async fn examine(location: &KongLocation) -> (Facts, Vec<Finding>) {
+async fn examine(location: &KongLocation) -> Diagnosis {
     let facts = gather(location, &print_progress).await;
     let findings = diagnose(&facts);
-    (facts, findings)
+    Diagnosis { facts, findings }
 }
 
 /// Selects the findings that kctl can repair. Migrations run only with `--migrations`.
@@ -146,7 +172,7 @@ fn select_repairable(findings: &[Finding], migrations: bool) -> Vec<Finding> {
     findings
         .iter()
         .filter_map(|finding| match finding.repair.as_ref()? {
-            // The option is the confirmation.
+            // With `--migrations` the user has consented, so kctl does not ask again.
             Repair::Migrate if migrations => Some(Finding {
                 asks: false,
                 ..finding.clone()

@@ -127,7 +127,7 @@ pub fn render() -> String {
     text += "\nThe daemons end with 0 after a signal, 1 after an error and 64 for wrong usage.\n";
 
     text += "\n## Environment variables\n\n| Variable | Read by | Meaning |\n|---|---|---|\n";
-    for (variable, (readers, meaning)) in list_variables(&commands) {
+    for (variable, VariableRow { readers, meaning }) in list_variables(&commands) {
         text += &format!("| `{variable}` | {} | {meaning} |\n", readers.join(", "));
     }
 
@@ -137,6 +137,7 @@ pub fn render() -> String {
         .filter(|arg| arg.is_global_set())
         .collect();
     text += &format!("\n## Options of all commands\n\n{}", render_table(&global));
+    // Each set of shared options gets one table, taken from the first command that has the set.
     for shared in &*SHARED {
         let args = commands
             .iter()
@@ -193,30 +194,46 @@ fn collect_commands(name: &str, command: &Command, all: &mut Vec<(String, Comman
     }
 }
 
-/// For each environment variable, its readers and its meaning.
-fn list_variables(commands: &[(String, Command)]) -> BTreeMap<String, (Vec<String>, String)> {
-    let without_option = VARIABLES
-        .map(|(name, reader, text)| (name.to_owned(), (vec![reader.to_owned()], text.to_owned())));
-    let mut all = BTreeMap::from(without_option);
-    for (command, arg) in commands
-        .iter()
-        .flat_map(|(name, c)| c.get_arguments().map(move |arg| (name, arg)))
-    {
-        let (Some(variable), Some(long)) = (arg.get_env(), arg.get_long()) else {
-            continue;
+/// A row in the table of environment variables.
+struct VariableRow {
+    /// The commands that read the variable.
+    readers: Vec<String>,
+    meaning: String,
+}
+
+/// Lists the [`VARIABLES`] and the variables that stand for an option, by name.
+fn list_variables(commands: &[(String, Command)]) -> BTreeMap<String, VariableRow> {
+    let mut rows = BTreeMap::new();
+    for (variable, reader, meaning) in VARIABLES {
+        let row = VariableRow {
+            readers: vec![reader.to_owned()],
+            meaning: meaning.to_owned(),
         };
-        let reader = if arg.is_global_set() {
-            "`kctl`".to_owned()
-        } else {
-            format!("`{command}`")
-        };
-        let entry = all.entry(variable.to_string_lossy().into_owned());
-        let (readers, _) = entry.or_insert_with(|| (Vec::new(), format!("The same as `--{long}`")));
-        if !readers.contains(&reader) {
-            readers.push(reader);
+        rows.insert(variable.to_owned(), row);
+    }
+
+    for (name, command) in commands {
+        for arg in command.get_arguments() {
+            let (Some(variable), Some(long)) = (arg.get_env(), arg.get_long()) else {
+                continue;
+            };
+            let reader = if arg.is_global_set() {
+                "`kctl`".to_owned()
+            } else {
+                format!("`{name}`")
+            };
+            let row = rows
+                .entry(variable.to_string_lossy().into_owned())
+                .or_insert_with(|| VariableRow {
+                    readers: Vec::new(),
+                    meaning: format!("The same as `--{long}`"),
+                });
+            if !row.readers.contains(&reader) {
+                row.readers.push(reader);
+            }
         }
     }
-    all
+    rows
 }
 
 fn describe_command(name: &str, command: &Command) -> String {

@@ -32,7 +32,7 @@ use serde::Serialize;
 use crate::cli::NodeInitArgs;
 use crate::client::{Client, NodeApi};
 use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
+use crate::fail::Outcome;
 use crate::output::Printer;
 use crate::paths::AGENT_CONFIG;
 use crate::setup::execute::{self, Role};
@@ -145,11 +145,27 @@ pub async fn run(
 async fn try_to_adopt(ctx: Outcome<CommandContext>, local: &LocalPlugins, node: &NodeId) -> bool {
     match ctx {
         Ok(ctx) if ctx.client.context.token.is_some() => {
-            let outcome = local.adopt(&ctx.client, node).await;
-            outcome.map_err(CliError::report).is_ok()
+            match local.adopt(&ctx.client, node).await {
+                Ok(()) => true,
+                Err(error) => {
+                    let _exit_code = error.report();
+                    false
+                }
+            }
         }
         _ => false,
     }
+}
+
+/// Whether the cluster has heard from the node's agent. The state alone does not tell, because a
+/// node also counts as live for a while after `join`. Only the running agent reports which
+/// generation (version) of its spec it has.
+fn has_running_agent(view: &NodeView) -> bool {
+    let is_connected = matches!(
+        NodeState::parse(&view.state),
+        NodeState::Live | NodeState::Held | NodeState::Draining | NodeState::Leaving
+    );
+    is_connected && view.observed_generation > 0
 }
 
 fn requires_boot_gate(kong_unit: &str) -> Result<bool, Fault> {
@@ -203,8 +219,8 @@ impl Node {
             return Err(conflict_error(message, config).into());
         }
 
-        // A node with a certificate needs no token, so the same line still works after the token
-        // has expired.
+        // Check the token only if it will be used: to get a certificate, or in the agent.toml of an
+        // ephemeral node. So repeating the command still works after the token has expired.
         let stores_token = config.ephemeral && !matches!(file, AgentConfig::Current);
         if !is_certified || stores_token {
             self.token.check().await?;
@@ -225,6 +241,22 @@ impl Node {
                 .as_ref()
                 .map(|local| local.directory.root().to_owned()),
         })
+    }
+
+    /// Whether an earlier `init` has left a ledger with another node name, but got no spec from the
+    /// cluster and wrote no agent.toml.
+    fn has_failed_attempt_under_other_name(&self) -> bool {
+        if !self.is_new {
+            return false;
+        }
+        let Ok(state) = Ledger::peek(&self.config.state_dir) else {
+            return false;
+        };
+        let has_other_name = state
+            .node
+            .as_ref()
+            .is_some_and(|name| *name != self.config.node);
+        has_other_name && state.spec.is_none()
     }
 
     /// Whether agent.toml names members, and none of them is among the token's.
@@ -280,15 +312,8 @@ impl Node {
 impl Role for Node {
     async fn join(&self) -> Result<(), Fault> {
         let state_dir = &self.config.state_dir;
-        // Delete the state of a failed attempt under another name, or the agent would reject it.
-        if self.is_new
-            && let Ok(state) = Ledger::peek(state_dir)
-            && state.spec.is_none()
-            && state
-                .node
-                .as_ref()
-                .is_some_and(|name| *name != self.config.node)
-        {
+        // The agent would reject a state directory with another node's name.
+        if self.has_failed_attempt_under_other_name() {
             fs::remove_dir_all(state_dir).map_err(|e| machine::write_error(state_dir, &e))?;
         }
 
@@ -296,15 +321,16 @@ impl Role for Node {
         let result = boot_gate::enroll(&self.config).await;
         // A rejected token must leave the machine as it was.
         if result.is_err() && !had_state && self.certificates()?.chain.is_empty() {
-            let _kept = fs::remove_dir_all(state_dir);
+            let _best_effort = fs::remove_dir_all(state_dir);
         }
         result.map_err(|fault| self.replace_hint(fault))
     }
 
     fn take_over(&self) -> Result<(), Fault> {
-        self.local
-            .iter()
-            .try_for_each(|local| local.hand_over(&self.config))
+        match &self.local {
+            Some(local) => local.hand_over(&self.config),
+            None => Ok(()),
+        }
     }
 
     async fn prepare_kong(&self) {
@@ -343,18 +369,9 @@ impl Role for Node {
     }
 
     async fn wait_until_ready(&self) -> Result<(), Fault> {
-        // The node also counts as live for a while after `join`, but only the daemon reports the
-        // generation of its spec.
-        let is_live = |view: &NodeView| {
-            view.observed_generation > 0
-                && matches!(
-                    NodeState::parse(&view.state),
-                    NodeState::Live | NodeState::Held | NodeState::Draining | NodeState::Leaving
-                )
-        };
         loop {
             match self.fetch_view().await {
-                Ok(view) if is_live(&view) => return Ok(()),
+                Ok(view) if has_running_agent(&view) => return Ok(()),
                 Err(fault)
                     if matches!(
                         fault.code,

@@ -33,10 +33,11 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let resource_name = format!("plugin/{name}");
 
     // A disabled plugin always has an operation: its paused removal.
-    if plugin.operation.is_empty() && (all_nodes || !nodes.is_empty()) {
-        return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
-    }
-    if plugin.operation.is_empty() {
+    let may_be_disabled = !plugin.operation.is_empty();
+    if !may_be_disabled {
+        if all_nodes || !nodes.is_empty() {
+            return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
+        }
         let output = serde_json::json!({"started": false});
         return ctx.printer.print_value(&output, &resource_name, || {
             format!("✔ {name} is not disabled; nothing to do.\n")

@@ -73,6 +73,8 @@ impl Destination for Image {
         Ok(None)
     }
 
+    /// Always fails: an export must be complete, and kctl asks no server that the user did not
+    /// name.
     fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault> {
         let message = format!(
             "the export lacks the rocks that its plugins depend on: {}",
@@ -123,6 +125,7 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
         new_lock = new_lock.or(lock);
     }
 
+    // With `--provided`, the image has libraries whose modules kctl does not know.
     let has_provided = !args.source.rocks.provided.is_empty()
         || new_lock.as_ref().is_some_and(NewLock::has_provided);
     check::check_releases(&releases, &args.linter, &image.0, has_provided)?;
@@ -220,7 +223,8 @@ async fn test_and_write(
 
     let mut terminate = signal(SignalKind::terminate())?;
     let tested_with = match kong {
-        // Dropping the test ends its scratch Kong, which the terminal's signal does not reach.
+        // The test starts a temporary Kong, which does not get the terminal's signals. So catch
+        // them here: dropping the test's future stops that Kong.
         Some(kong) => tokio::select! {
             tested = kong.test(&tree, args.preflight) => tested?,
             _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),

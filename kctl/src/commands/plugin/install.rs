@@ -76,20 +76,26 @@ pub async fn roll_out(
     let accepted = start(ctx, &plugins, options, options.flow.dry_run).await?;
     let outcome = follow(ctx, accepted, &plugins, &options.flow).await;
 
-    // The lock file names what the group has, or what a running operation will bring. A partial
-    // success ends with `CliError::OperationFailed` too, so after that error the group is asked.
-    let has_failed = matches!(outcome, Err(CliError::OperationFailed));
     if let Some(lock) = lock
         && !options.flow.dry_run
-        && (!has_failed || group_has_releases(ctx, &options.request.group, &plugins).await)
     {
-        lock.save()?;
+        // Write the lock file only if the group has these releases, or may still get them.
+        let should_save = match outcome {
+            // A partial success ends with this error too, so ask the group what it has.
+            Err(CliError::OperationFailed) => {
+                group_has_releases(ctx, &options.request.group, &plugins).await
+            }
+            _ => true,
+        };
+        if should_save {
+            lock.save()?;
+        }
     }
     outcome
 }
 
 /// Checks with a dry run that each Go plugin is built for the architectures of all nodes. This
-/// comes before the upload, because an upload binds the version to its executables.
+/// comes before the upload, because no executable can be added to an uploaded version.
 async fn check_go_plugins(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
@@ -145,13 +151,15 @@ pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(
     Ok(())
 }
 
+/// Sends the install request to the leader. `dry_run` is either the user's `--dry-run`, or set for
+/// kctl's own check before the real request.
 pub async fn start(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
     dry_run: bool,
 ) -> Result<Accepted, Fault> {
-    // A check before the real request must not look like a retry of it.
+    // kctl's own check needs another request id, because the leader recognises retries by that id.
     let is_check = dry_run && !options.flow.dry_run;
     let request_id = if is_check {
         uuid::Uuid::now_v7().to_string()
@@ -165,7 +173,7 @@ pub async fn start(
         signature: signature.clone(),
         set_nginx: options.sets_nginx(package.plugin.as_str()),
         allow_shadow: options.allows_shadow(package.plugin.as_str()),
-        // A dry run has no uploaded artifact from which the leader could read them.
+        // The leader reads the architectures from the uploaded artifact, which a dry run lacks.
         architectures: if dry_run {
             package
                 .architectures()

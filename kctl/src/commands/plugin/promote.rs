@@ -12,7 +12,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
 
 use super::change::{build_policy, group_name, parse_target};
-use super::install::check::{check_for_group, print_contents};
+use super::install::check::{Candidate, check_for_group, print_contents};
 use super::install::options::parse_method;
 use super::install::{InstallOptions, follow, start, upload};
 use super::release::{self, ensure_settled};
@@ -42,7 +42,7 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let group = group_name(&options.request.group).to_owned();
 
     let mut sources = Vec::new();
-    let mut signed = Vec::new();
+    let mut candidates = Vec::new();
     for (name, version) in wanted {
         let source = get_plugin(ctx, name, &args.from).await?;
         ensure_settled(&source, version)?;
@@ -50,11 +50,12 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         print_contents("found", &package);
 
         let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
-        // Such modules were allowed when the release was installed in the source group.
+        // The release replaces modules of Kong. Its install in the source group has allowed that,
+        // so the user need not repeat --allow-shadow.
         if !shadow_warnings.is_empty() {
             options.allow_shadow.insert(name.to_owned());
         }
-        warn(check_source_group(ctx, &source).await?);
+        warn(collect_source_warnings(ctx, &source).await?);
         warn(shadow_warnings);
 
         if inherits_set_nginx(ctx, &source, &group).await? {
@@ -66,12 +67,16 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
             .as_deref()
             .map(|file| sign::read_signature(file, &package))
             .transpose()?;
-        signed.push((signature.unwrap_or_default(), package.into()));
+        candidates.push(Candidate {
+            loaded: package.into(),
+            signature: signature.unwrap_or_default(),
+        });
         sources.push(source);
     }
 
-    // The catalogue has the releases with their signatures. Only a new signature needs an upload.
-    let plugins = check_for_group(ctx, signed, &options).await?;
+    // The cluster stores these releases and their signatures already. Only a new signature needs an
+    // upload.
+    let plugins = check_for_group(ctx, candidates, &options).await?;
     if args.signature.is_some() && !options.flow.dry_run {
         upload(ctx, &plugins).await?;
     }
@@ -148,7 +153,10 @@ async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<Inst
 }
 
 /// Returns a warning for each sign that the release does not run well in its group.
-async fn check_source_group(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String>> {
+async fn collect_source_warnings(
+    ctx: &CommandContext,
+    source: &PluginView,
+) -> Outcome<Vec<String>> {
     let PluginView {
         name,
         group,
@@ -202,14 +210,16 @@ async fn find_shadowed_modules(
     package: &Package,
 ) -> Outcome<Vec<String>> {
     let kongs = group_kongs(ctx, group).await?;
-    let paths = package.extras.iter().map(|extra| &extra.entry.path);
-    let warning = |path: &String| {
-        Some(format!(
-            "{path} replaces a module of {}, as it does in {group}",
-            find_shadowed_kong(path, &kongs)?
-        ))
-    };
-    Ok(paths.filter_map(warning).collect())
+    let mut warnings = Vec::new();
+    for library_file in &package.extras {
+        let path = &library_file.entry.path;
+        if let Some(kong) = find_shadowed_kong(path, &kongs) {
+            warnings.push(format!(
+                "{path} replaces a module of {kong}, as it does in {group}"
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Replaces the leader's hints that are about sources, which a promotion does not have.

@@ -76,8 +76,8 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
 /// Reads the rock back as an install would, and returns the options with which it is the same
 /// release.
 fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
-    // A Go plugin needs an option only if it was given another version than its own. Its
-    // executable states that in the dump, its description of itself.
+    // Only a plugin in Go has a dump: its executable's description of itself, with its version.
+    // Such a plugin needs an option only if the release was given another version.
     if let Some(dump) = Dump::of(package) {
         let default_versions = [dump.version(), &package.generated_version()];
         if default_versions.contains(&package.version.as_str()) {
@@ -96,11 +96,14 @@ fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> 
         allow_shadow,
         ..LoadOptions::default()
     };
-    // Only a failure shows that the release has native libraries.
-    let repacked = load(file.path(), &load_options, &SandboxEvaluator).or_else(|_| {
-        load_options.allow_native = true;
-        load(file.path(), &load_options, &SandboxEvaluator)
-    })?;
+    let repacked = match load(file.path(), &load_options, &SandboxEvaluator) {
+        Ok(repacked) => repacked,
+        // The cause may be a native library, so try again as with --allow-native.
+        Err(_) => {
+            load_options.allow_native = true;
+            load(file.path(), &load_options, &SandboxEvaluator)?
+        }
+    };
     if repacked.digest() != package.digest() {
         let message = format!(
             "a rock of {} would have another digest than the release",

@@ -2,6 +2,9 @@
 //!
 //! For each named plugin, it finds the rock that the plugin came from, picks the newest or the
 //! requested version, and keeps the plugin's name, priority and nodes.
+//!
+//! A *rock* is a LuaRocks package. Its version ends with a *revision*, the `-1` of `1.0-1`, which
+//! the version of a kctl release normally leaves out.
 
 use std::path::Path;
 
@@ -61,7 +64,7 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
                     Some(newest.file.version)
                 } else {
                     up_to_date_lines.push(describe_up_to_date(plugin, &newest));
-                    // Its rock stays in the request, because a lock covers it too.
+                    // Request the installed version again, so that a new lock file still lists it.
                     installed_rock_version(plugin)
                 }
             }
@@ -74,7 +77,8 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         request.add_origin(origin);
     }
 
-    if up_to_date_lines.len() == plugins.len() {
+    let are_all_up_to_date = up_to_date_lines.len() == plugins.len();
+    if are_all_up_to_date {
         let names: Vec<String> = plugins
             .iter()
             .map(|plugin| format!("plugin/{}", plugin.name))
@@ -125,21 +129,19 @@ async fn list_installed(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Vec
             .hint(hint)
             .into());
     }
-    // This normally fails, with the leader's message and hint.
+    // The group does not list the plugin. Ask for it by name, to fail with the leader's message and
+    // hint.
     installed.push(get_plugin(ctx, &name, group).await?);
     Ok(installed)
 }
 
 fn parse_plugin_name(argument: &Path) -> Result<String, Fault> {
-    Reference::rock(&argument.to_string_lossy())?
-        .map(|_| without_version(argument))
-        .ok_or_else(|| {
-            Fault::new(
-                Code::NAME_INVALID,
-                format!("{} is not the name of a plugin", argument.display()),
-            )
-            .hint("to upgrade from a path or a URL, use kctl plugin install")
-        })
+    if Reference::rock(&argument.to_string_lossy())?.is_some() {
+        return Ok(without_version(argument));
+    }
+    let message = format!("{} is not the name of a plugin", argument.display());
+    Err(Fault::new(Code::NAME_INVALID, message)
+        .hint("to upgrade from a path or a URL, use kctl plugin install"))
 }
 
 /// Cuts `@VERSION` off. It keeps capitals, which a plugin's name may have, unlike a rock's.
@@ -157,6 +159,7 @@ fn parse_arguments<'a>(
     source: &SourceArgs,
     installed: &'a [PluginView],
 ) -> Result<Vec<(Reference, Option<&'a PluginView>)>, Fault> {
+    // `parse_all` calls the closure once for each reference that it returns, so the lists line up.
     let mut plugins = Vec::new();
     let references = Reference::parse_all(source.words(), |argument| {
         let plugin = find_installed(installed, &without_version(argument));
@@ -181,15 +184,7 @@ async fn inherit_options(
 ) -> Result<PluginChoice, Fault> {
     let changes =
         Changes::of(&release::download(&ctx.client, &plugin.digest, &plugin.version).await?);
-    let version_override = match &plugin.origin {
-        // The same rock again keeps the version of the installed release.
-        Some(origin) if origin.version == version.as_str() && !version.is_development() => {
-            Some(plugin.version.clone())
-        }
-        // The short version, without the rock's revision, is that of the installed release.
-        _ if release_version(version, plugin) != version.release() => Some(version.to_string()),
-        _ => None,
-    };
+    let version_override = choose_version_override(plugin, version);
     // An instance (`--as`) is packed from its original plugin, and renamed again.
     Ok(PluginChoice {
         instance: changes.original.is_some().then(|| plugin.name.clone()),
@@ -199,23 +194,35 @@ async fn inherit_options(
     })
 }
 
-/// The nodes that have the plugins; empty for all nodes.
+/// The version for the new release, or `None` for the default: that of the rock without its
+/// revision.
+fn choose_version_override(plugin: &PluginView, rock_version: &RockVersion) -> Option<String> {
+    // Installing the same rock again keeps the version of the installed release.
+    let is_same_rock = plugin
+        .origin
+        .as_ref()
+        .is_some_and(|origin| origin.version == rock_version.as_str());
+    if is_same_rock && !rock_version.is_development() {
+        return Some(plugin.version.clone());
+    }
+    // In an upgrade from `1.0-1` to `1.0-2`, the installed release has the version `1.0` already.
+    let needs_revision = release_version(rock_version, plugin) != rock_version.release();
+    needs_revision.then(|| rock_version.to_string())
+}
+
+/// The nodes on which the plugins are installed; an empty list stands for all nodes of the group.
+/// Fails unless that is the same for every plugin.
 fn common_nodes(plugins: &[&PluginView]) -> Outcome<Vec<String>> {
-    match plugins
-        .windows(2)
-        .find(|pair| pair[0].target_nodes != pair[1].target_nodes)
-    {
-        None => Ok(plugins
-            .first()
-            .map(|plugin| plugin.target_nodes.clone())
-            .unwrap_or_default()),
-        Some(pair) => Err(CliError::usage(
-            Code::TARGET_REQUIRED,
-            format!(
+    for pair in plugins.windows(2) {
+        if pair[0].target_nodes != pair[1].target_nodes {
+            let message = format!(
                 "{} and {} are installed on different nodes",
                 pair[0].name, pair[1].name
-            ),
-            "choose the nodes for both with --all-nodes or --node NODE",
-        )),
+            );
+            let hint = "choose the nodes for both with --all-nodes or --node NODE";
+            return Err(CliError::usage(Code::TARGET_REQUIRED, message, hint));
+        }
     }
+    let nodes = plugins.first().map(|plugin| plugin.target_nodes.clone());
+    Ok(nodes.unwrap_or_default())
 }

@@ -43,7 +43,7 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
         out.extend(external.into_iter().map(|mut plugin| {
             format!(
                 "  · {}   a plugin server runs it\n",
-                describe_versions_and_nodes(&mut plugin)
+                sort_nodes_and_describe(&mut plugin)
             )
         }));
     }
@@ -61,12 +61,7 @@ fn describe_problems(problems: &[AttentionView], limit: usize) -> String {
         return "✔ Nothing needs attention.\n\n".into();
     }
 
-    // Messages may differ on every node. One of each code comes first, so that a common problem
-    // does not hide a rare one.
-    let mut codes = BTreeSet::new();
-    let (firsts, repeats): (Vec<_>, Vec<_>) =
-        (0..problems.len()).partition(|index| codes.insert(&problems[*index].code));
-    let shown: BTreeSet<_> = firsts.into_iter().chain(repeats).take(limit).collect();
+    let shown = choose_problems_to_show(problems, limit);
 
     let mut out = "NEEDS ATTENTION\n".to_owned();
     out.extend(
@@ -83,6 +78,22 @@ fn describe_problems(problems: &[AttentionView], limit: usize) -> String {
     out + "\n"
 }
 
+/// Returns the indexes of at most `limit` problems. The first problem of each code has priority, so
+/// that a problem of many nodes does not hide a rare one.
+fn choose_problems_to_show(problems: &[AttentionView], limit: usize) -> BTreeSet<usize> {
+    let mut seen_codes = BTreeSet::new();
+    let mut firsts = Vec::new();
+    let mut repeats = Vec::new();
+    for (index, problem) in problems.iter().enumerate() {
+        if seen_codes.insert(&problem.code) {
+            firsts.push(index);
+        } else {
+            repeats.push(index);
+        }
+    }
+    firsts.into_iter().chain(repeats).take(limit).collect()
+}
+
 fn describe_problem(item: &AttentionView, limit: usize) -> String {
     let mark = if item.is_error() { "✖" } else { "▲" };
     let nodes = sort_naturally(&item.nodes, |node| node);
@@ -92,7 +103,8 @@ fn describe_problem(item: &AttentionView, limit: usize) -> String {
         format!("{}: ", join_names(&nodes))
     };
 
-    // A command with only some of the names would look complete, so it gets none.
+    // If the fix lists too many nodes, show a placeholder. A shortened list would look like the
+    // complete command.
     let fix = match strip_node_names(item) {
         Some(command) if nodes.len() > limit => {
             format!(
@@ -111,8 +123,9 @@ fn describe_problem(item: &AttentionView, limit: usize) -> String {
 /// The fix without the problem's nodes, if it ends with a command that lists them.
 fn strip_node_names(item: &AttentionView) -> Option<&str> {
     let command = find_commands(&item.fix).last()?;
-    let start = item.fix.strip_suffix(&item.nodes.join(" "))?;
-    command.range.contains(&start.len()).then_some(start)
+    let without_names = item.fix.strip_suffix(&item.nodes.join(" "))?;
+    let names_are_in_command = command.range.contains(&without_names.len());
+    names_are_in_command.then_some(without_names)
 }
 
 /// Lists every node of a small fleet. A large one gets counts, and rows for unusual nodes only.
@@ -216,13 +229,13 @@ fn describe_fallbacks(nodes: &[NodeView]) -> String {
 fn describe_unmanaged(mut plugin: UnmanagedPlugin<'_>) -> String {
     format!(
         "  ? {}   let kctl manage it: {}\n",
-        describe_versions_and_nodes(&mut plugin),
+        sort_nodes_and_describe(&mut plugin),
         plugin.adopt_command()
     )
 }
 
-/// Name and versions of the plugin, and its nodes, which this sorts.
-fn describe_versions_and_nodes(plugin: &mut UnmanagedPlugin<'_>) -> String {
+/// Sorts the plugin's nodes in place, and returns its name, versions and nodes as text.
+fn sort_nodes_and_describe(plugin: &mut UnmanagedPlugin<'_>) -> String {
     alphanumeric_sort::sort_str_slice(&mut plugin.nodes);
     let versions = plugin
         .versions

@@ -35,6 +35,18 @@ pub struct NodeOptions {
     kong: KongSection,
 }
 
+/// The name under which the cluster has accepted this machine before, which the node must keep.
+/// There is one if an earlier run failed half-way, or if agent.toml was deleted.
+fn find_accepted_name(state_dir: &Path) -> Option<NodeId> {
+    let state = Ledger::peek(state_dir).ok()?;
+    // Only an accepted node gets a spec, its desired state.
+    if state.spec.is_some() {
+        state.node
+    } else {
+        None
+    }
+}
+
 impl NodeOptions {
     pub fn of(args: &NodeInitArgs) -> Outcome<Self> {
         let invalid = |fault: Fault| fault.hint("correct --name or --group");
@@ -68,27 +80,20 @@ impl NodeOptions {
         let defaults = parse("")?;
         let kong = discovery::find_kong(&self.kong).await?;
 
-        // The cluster may have accepted this machine before, if a run failed half-way or
-        // agent.toml was deleted. Then the node keeps its name.
-        let accepted = Ledger::peek(&defaults.state_dir)
-            .ok()
-            .filter(|state| state.spec.is_some());
-        let name = match (accepted.and_then(|state| state.node), &self.name) {
-            (Some(accepted), Some(name)) if accepted != *name => {
+        let name = match find_accepted_name(&defaults.state_dir) {
+            Some(accepted) if self.name.as_ref().is_some_and(|name| *name != accepted) => {
                 let message = format!(
                     "{} has the state of node {accepted}",
                     defaults.state_dir.display()
                 );
-                return Err(conflict_error(
-                    message,
-                    &Config {
-                        node: accepted,
-                        ..defaults
-                    },
-                )
-                .into());
+                let former_config = Config {
+                    node: accepted,
+                    ..defaults
+                };
+                return Err(conflict_error(message, &former_config).into());
             }
-            (accepted, name) => accepted.or_else(|| name.clone()).unwrap_or(defaults.node),
+            Some(accepted) => accepted,
+            None => self.name.clone().unwrap_or(defaults.node),
         };
 
         let kind = if self.ephemeral {

@@ -63,8 +63,8 @@ impl LocalPlugins {
         Ok(Some(Self { directory, state }))
     }
 
-    /// Copies the state to the agent, and renames the old one. With it, a later `--local` would
-    /// undo what the cluster has changed.
+    /// Copies the state of `--local` to the agent. Then renames the old state directory, because a
+    /// later `--local` command would use it and undo what the cluster has changed.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
@@ -76,7 +76,8 @@ impl LocalPlugins {
             record.take_over(self.state.clone())
         });
 
-        // The directory may belong to another user, so rename it through a guarded `Place`.
+        // kctl runs as root, and the directory may belong to another user. `Place` keeps that
+        // user's symbolic links from redirecting the rename.
         let backup_name = format!("state.{}", jiff::Timestamp::now().as_second());
         Place::to_change(&state)
             .and_then(|place| {
@@ -100,6 +101,8 @@ impl LocalPlugins {
         let view =
             view.map_err(|_| Fault::new(Code::UNREACHABLE, "no member of your context answers"))??;
 
+        // `proven.listed` has the plugins that `--local` last verified in Kong. `view.found` has
+        // the plugins on the node that the cluster does not manage.
         let local_plugins = &self.state.proven.listed;
         for found in &view.found {
             let is_placed_by_kctl = !found.method.is_empty();

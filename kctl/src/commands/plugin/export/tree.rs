@@ -160,21 +160,28 @@ fn lay_out_files(package: &Package) -> BTreeMap<String, File<'_>> {
     files
 }
 
-/// The lines of kong.env.
-///
-/// A shell needs quotes around semicolons, but `docker run --env-file` passes the quotes on. So the
-/// Lua path begins with a semicolon: each quote is then an entry of its own, which matches no file.
+/// The lines of kong.env, each as `NAME=VALUE`.
 pub fn format_assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
-    environment.iter().map(|(name, value)| match name.as_str() {
-        "KONG_LUA_PACKAGE_PATH" => format!("{name}=\";{value}\""),
-        _ if value
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || ",._-/".contains(c)) =>
-        {
-            format!("{name}={value}")
-        }
-        _ => format!("{name}='{}'", value.replace('\'', r"'\''")),
-    })
+    environment
+        .iter()
+        .map(|(name, value)| format_assignment(name, value))
+}
+
+fn format_assignment(name: &str, value: &str) -> String {
+    // The Lua path has semicolons, so a shell needs quotes around it. But `docker run --env-file`
+    // keeps the quotes in the value. With a semicolon after the first quote, Lua reads each quote
+    // as a separate entry of the path, which matches no file and does no harm.
+    if name == "KONG_LUA_PACKAGE_PATH" {
+        return format!("{name}=\";{value}\"");
+    }
+    let is_plain = value
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || ",._-/".contains(c));
+    if is_plain {
+        format!("{name}={value}")
+    } else {
+        format!("{name}='{}'", value.replace('\'', r"'\''"))
+    }
 }
 
 /// Writes a file that Kong's workers can read. The umask does not apply.
@@ -308,7 +315,8 @@ impl Target {
 /// Makes a path absolute and resolves its `..`. The path itself need not exist.
 fn make_absolute(path: &Path) -> Result<PathBuf, Fault> {
     let full_path = std::path::absolute(path).map_err(|error| write_error(path, &error))?;
-    // Only the file system knows where `..` leads.
+    // After a symbolic link, `..` cannot be resolved from the text. So let the file system resolve
+    // the path up to its last `..`.
     if let Some(start) = full_path.ancestors().find(|dir| dir.ends_with(".."))
         && let Ok(real_start) = start.canonicalize()
         && let Ok(rest) = full_path.strip_prefix(start)

@@ -18,6 +18,13 @@ use crate::lint::KongTarget;
 use crate::output::prefix_lines;
 use crate::query::{group_kongs, group_nodes, group_plugins};
 
+/// A packed plugin that is not yet checked against its target group.
+pub struct Candidate {
+    pub loaded: LoadedPackage,
+    /// Empty if the plugin has none.
+    pub signature: String,
+}
+
 pub struct CheckedPlugin {
     pub package: Package,
     /// Empty if the plugin has none.
@@ -30,23 +37,23 @@ pub async fn check(
     options: &InstallOptions,
 ) -> Outcome<Vec<CheckedPlugin>> {
     // Checks that need no cluster come first, so that their errors do not wait for a leader.
-    let mut signed = Vec::new();
+    let mut candidates = Vec::new();
     for ResolvedPlugin { source, loaded, .. } in plugins {
         let mut loaded =
-            instances::check_instance_upgrade(ctx, &source, loaded, &options.request).await?;
+            instances::prepare_instance_upgrade(ctx, &source, loaded, &options.request).await?;
         print_contents("packed", &loaded.package);
         let signature =
             sign::find_signature(options.signature.as_deref(), &source, &loaded.package)?;
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
-        signed.push((signature, loaded));
+        candidates.push(Candidate { loaded, signature });
     }
-    check_for_group(ctx, signed, options).await
+    check_for_group(ctx, candidates, options).await
 }
 
-/// Lints plugins, each with its signature, and compares them with those of the target group.
+/// Lints the plugins, and compares them with those of the target group.
 pub async fn check_for_group(
     ctx: &CommandContext,
-    signed: Vec<(String, LoadedPackage)>,
+    candidates: Vec<Candidate>,
     options: &InstallOptions,
 ) -> Outcome<Vec<CheckedPlugin>> {
     let group = group_name(&options.request.group);
@@ -56,27 +63,33 @@ pub async fn check_for_group(
         None if lint.no_lint => Vec::new(),
         None => find_kongs_to_lint_for(ctx, group).await?,
     };
-    for (_, loaded) in &signed {
+    for Candidate { loaded, .. } in &candidates {
         source::lint_for_kongs(loaded, lint, &kongs)?;
     }
 
     let installed = group_plugins(ctx, group).await?;
-    let packages: Vec<&Package> = signed.iter().map(|(_, loaded)| &loaded.package).collect();
+    let packages: Vec<&Package> = candidates
+        .iter()
+        .map(|candidate| &candidate.loaded.package)
+        .collect();
     if !lint.no_lint {
         ensure_no_clash(&packages, &installed)?;
     }
     for package in packages {
         instances::warn_of_lost_priority(ctx, package, &installed).await;
         let name = package.plugin.as_str();
-        let current_choice = installed
+        let group_sets_nginx = installed
             .iter()
             .any(|view| view.name == name && view.set_nginx);
-        print_nginx_settings(package, options.sets_nginx(name).unwrap_or(current_choice))?;
+        print_nginx_settings(
+            package,
+            options.sets_nginx(name).unwrap_or(group_sets_nginx),
+        )?;
     }
 
-    Ok(signed
+    Ok(candidates
         .into_iter()
-        .map(|(signature, loaded)| CheckedPlugin {
+        .map(|Candidate { loaded, signature }| CheckedPlugin {
             package: loaded.package,
             signature,
         })

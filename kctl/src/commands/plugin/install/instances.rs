@@ -20,7 +20,7 @@ use crate::query::group_plugins;
 ///
 /// # Errors
 /// `INSTANCE_NAME_TAKEN`.
-pub(super) async fn check_instance_upgrade(
+pub(super) async fn prepare_instance_upgrade(
     ctx: &CommandContext,
     source: &Source,
     loaded: LoadedPackage,
@@ -35,10 +35,13 @@ pub(super) async fn check_instance_upgrade(
         .await?
         .into_iter()
         .find(|p| p.name == name);
-    let Some(view) = installed.filter(|view| view.digest != loaded.package.digest().to_string())
-    else {
+    let Some(view) = installed else {
         return Ok(loaded);
     };
+    let is_same_release = view.digest == loaded.package.digest().to_string();
+    if is_same_release {
+        return Ok(loaded);
+    }
 
     let installed = release::download(&ctx.client, &view.digest, &view.version).await?;
     let original = Changes::of(&loaded.package).original;

@@ -37,6 +37,21 @@ struct Release<'a> {
     nodes: Vec<&'a NodeView>,
 }
 
+/// A [`Release`] before its download.
+struct ReleaseUse<'a> {
+    version: &'a str,
+    nodes: Vec<&'a NodeView>,
+}
+
+impl<'a> ReleaseUse<'a> {
+    fn new(version: &'a str) -> Self {
+        Self {
+            version,
+            nodes: Vec::new(),
+        }
+    }
+}
+
 pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     let group = args.cluster.group.as_deref();
     let name = args.source.name.as_deref();
@@ -178,32 +193,30 @@ async fn download_releases<'a>(
     plugins: impl Iterator<Item = &'a PluginView>,
     nodes: &[&'a NodeView],
 ) -> Result<Vec<Release<'a>>, Fault> {
-    // The key is the name and the digest; the value is the version and the nodes that run it.
-    let mut in_use: BTreeMap<(&str, &str), (&str, Vec<&NodeView>)> = BTreeMap::new();
+    // The key is the plugin's name and the release's digest.
+    let mut in_use: BTreeMap<(&str, &str), ReleaseUse<'a>> = BTreeMap::new();
     for plugin in plugins {
         in_use.insert(
             (&plugin.name, &plugin.digest),
-            (&plugin.version, Vec::new()),
+            ReleaseUse::new(&plugin.version),
         );
     }
-    for node in nodes {
-        for plugin in node
-            .plugins
-            .iter()
-            .filter(|plugin| plugin.stage == Stage::Enabled)
-        {
-            let (_, release_nodes) = in_use
-                .entry((&plugin.name, &plugin.digest))
-                .or_insert((&plugin.version, Vec::new()));
-            release_nodes.push(node);
+    for &node in nodes {
+        for plugin in &node.plugins {
+            if plugin.stage == Stage::Enabled {
+                let release = in_use
+                    .entry((&plugin.name, &plugin.digest))
+                    .or_insert_with(|| ReleaseUse::new(&plugin.version));
+                release.nodes.push(node);
+            }
         }
     }
 
     let mut releases = Vec::new();
-    for ((_, digest), (version, nodes)) in in_use
-        .into_iter()
-        .filter(|((_, digest), _)| !digest.is_empty())
-    {
+    for ((_, digest), ReleaseUse { version, nodes }) in in_use {
+        if digest.is_empty() {
+            continue;
+        }
         releases.push(Release {
             package: release::download(&ctx.client, digest, version).await?,
             nodes,

@@ -154,7 +154,7 @@ impl Node {
         loop {
             let workers = self.workers();
             if workers.have_replaced(old_workers, WORKERS)
-                && self.loaded_version().await == Some(version.map(str::to_owned))
+                && self.lists_version(version).await
                 && (ready_status.is_none() || self.ready_status().await == ready_status)
             {
                 return;
@@ -181,24 +181,15 @@ impl Node {
         }
     }
 
-    /// The plugin's version according to the Admin API. The outer `None` means that Kong did not
-    /// answer.
-    async fn loaded_version(&self) -> Option<Option<String>> {
-        let root: Value = self
-            .client
-            .get(&self.admin_url)
-            .send()
-            .await
-            .ok()?
-            .json()
-            .await
-            .ok()?;
-        let plugin = root["plugins"]["available_on_server"].get(plugin::NAME);
-        Some(
-            plugin
-                .and_then(|p| p["version"].as_str())
-                .map(str::to_owned),
-        )
+    /// Whether the Admin API answers, and lists `version` of the plugin (or no plugin for `None`).
+    async fn lists_version(&self, version: Option<&str>) -> bool {
+        let Ok(response) = self.client.get(&self.admin_url).send().await else {
+            return false;
+        };
+        let Ok(root) = response.json::<Value>().await else {
+            return false;
+        };
+        root["plugins"]["available_on_server"][plugin::NAME]["version"].as_str() == version
     }
 
     /// The HTTP status of Kong's readiness endpoint.

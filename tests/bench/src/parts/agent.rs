@@ -3,6 +3,9 @@
 //! Two nodes install, upgrade and remove the same plugin in turns. One runs `kctl node-agent`,
 //! which gets its specs from a scripted [`leader`]. The other runs the [`baseline`]: only the steps
 //! that every change needs. [`rounds`] compares their times.
+//!
+//! A *spec* is the desired state of a node. Its *grant* identifies the change, and the agent
+//! repeats it in its report. The *stand-in* is kctl's imitation of Kong.
 
 mod baseline;
 mod leader;

@@ -56,7 +56,7 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
         let nodes_with_changed_files = [count / 3, count / 2];
         for number in nodes_with_changed_files {
             let message = "the files of first 1.0.0 differ from its release";
-            agents.fail(number, Failure::new(REASONS[0].clone(), message));
+            agents.fail(number, Failure::new(Code::FILES_CHANGED, message));
         }
 
         // Measure the dashboard of the leader, and then that of a follower.
@@ -68,33 +68,20 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
         let roles = [("leader", &leader), ("follower", &follower)];
         for (index, (role, member)) in roles.into_iter().enumerate() {
             let label = format!("{count} simulated agents, {role}");
-            let mut page = OpenPage::new(&members, member).await;
-            let mut seconds = Vec::new();
-            // The first round does not count: it waits until the member shows the whole fleet.
-            for round in 0..=rounds {
-                tokio::time::sleep(STAGGER * u32::try_from(round).unwrap()).await;
-                let start = Instant::now();
-                // Each message is unique, so the page cannot show it before the agent reports it.
-                let number = index * (rounds + 1) + round;
-                let message = format!("part{number}.lua of second 1.0.0 is missing");
-                agents.fail(
-                    node_with_missing_files,
-                    Failure::new(REASONS[1].clone(), &message),
-                );
-                page.wait_for_text(&message).await;
-                seconds.push(start.elapsed().as_secs_f64());
-            }
-            drop(page);
+            let page = OpenPage::new(&members, member).await;
+            let first_file = index * (rounds + 1);
+            let seconds =
+                time_updates(page, &agents, node_with_missing_files, first_file, rounds).await;
 
             measure_first_page(report, &label, &members, member, rounds).await;
             report.figure(
                 &format!("{label}: a change shows, median"),
-                median(&seconds[1..]),
+                median(&seconds),
                 "s",
             );
             report.check(
                 &format!("{label}: a change shows, slowest"),
-                quantile(&seconds[1..], 1.0),
+                quantile(&seconds, 1.0),
                 "s",
                 UPDATE_TARGET,
             );
@@ -110,6 +97,32 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
         }
         agents.stop().await;
     });
+}
+
+/// Lets `node` report a missing file in each round, and returns the seconds until `page` shows it.
+///
+/// The files are numbered from `first_file`. So each message is new, and the page cannot show it
+/// before the agent has reported it.
+async fn time_updates(
+    mut page: OpenPage,
+    agents: &Agents,
+    node: usize,
+    first_file: usize,
+    rounds: usize,
+) -> Vec<f64> {
+    let mut seconds = Vec::new();
+    for round in 0..=rounds {
+        tokio::time::sleep(STAGGER * u32::try_from(round).unwrap()).await;
+        let start = Instant::now();
+        let message = format!("part{}.lua of second 1.0.0 is missing", first_file + round);
+        agents.fail(node, Failure::new(Code::FILES_MISSING, &message));
+        page.wait_for_text(&message).await;
+        // Round 0 does not count: it waits until the member shows the whole fleet.
+        if round > 0 {
+            seconds.push(start.elapsed().as_secs_f64());
+        }
+    }
+    seconds
 }
 
 async fn install(mut client: Client, root: &Path) {

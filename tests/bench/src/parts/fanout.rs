@@ -1,5 +1,8 @@
 //! Thousands of agents on one leader: how fast a release reaches them all, what they cost the
 //! leader, and how fast they reconnect after the leader is killed.
+//!
+//! The agents are simulated. Each one *acknowledges* a release in its report. Once the leader has
+//! processed all of these, the install passes its *barrier* and goes on to the next step.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -68,25 +71,14 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
     // Releases reach them, first without and then with the download of the artifact.
     let mut client = Client(members.connect(&leader).await.unwrap());
     for download in [Download::Skip, Download::Fetch] {
-        let (major_version, with) = match download {
-            Download::Skip => (1, "without"),
-            Download::Fetch => (2, "with"),
+        let ReleaseTimes {
+            ack_seconds,
+            barrier_seconds,
+        } = time_releases(&mut client, &agents, count, download, rounds, temp.path()).await;
+        let with = match download {
+            Download::Skip => "without",
+            Download::Fetch => "with",
         };
-        let mut ack_seconds = Vec::new();
-        let mut barrier_seconds = Vec::new();
-        for round in 0..rounds {
-            let version = format!("{major_version}.{round}.0");
-            let package = build_package(temp.path(), &version);
-            client.upload(&package).await;
-            let release = agents.expect_release(&package.digest(), download);
-            let start = Instant::now();
-            let operation = client.install(&package).await;
-            let acknowledged_at = release.wait_for_acknowledgements(count).await;
-            ack_seconds.push((acknowledged_at - start).as_secs_f64());
-            let barrier_passed_at = release.wait_for_barrier().await;
-            barrier_seconds.push((barrier_passed_at - start).as_secs_f64());
-            client.wait_for_success(&operation).await;
-        }
         check(
             &format!("all have acknowledged a release, {with} its files"),
             median(&barrier_seconds),
@@ -137,6 +129,49 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
         "s",
     );
     agents.stop().await;
+}
+
+/// The seconds from the install request to two later moments, with one value for each round.
+struct ReleaseTimes {
+    /// Until the last agent has sent its acknowledgement.
+    ack_seconds: Vec<f64>,
+    /// Until the leader has passed the barrier.
+    barrier_seconds: Vec<f64>,
+}
+
+/// Installs a new version of the plugin on all `count` agents in each round.
+async fn time_releases(
+    client: &mut Client,
+    agents: &Agents,
+    count: usize,
+    download: Download,
+    rounds: usize,
+    sources: &Path,
+) -> ReleaseTimes {
+    // The two series of releases must not share a version.
+    let major_version = match download {
+        Download::Skip => 1,
+        Download::Fetch => 2,
+    };
+    let mut ack_seconds = Vec::new();
+    let mut barrier_seconds = Vec::new();
+    for round in 0..rounds {
+        let package = build_package(sources, &format!("{major_version}.{round}.0"));
+        client.upload(&package).await;
+        let release = agents.expect_release(&package.digest(), download);
+
+        let start = Instant::now();
+        let operation = client.install(&package).await;
+        let acknowledged_at = release.wait_for_acknowledgements(count).await;
+        ack_seconds.push((acknowledged_at - start).as_secs_f64());
+        let barrier_passed_at = release.wait_for_barrier().await;
+        barrier_seconds.push((barrier_passed_at - start).as_secs_f64());
+        client.wait_for_success(&operation).await;
+    }
+    ReleaseTimes {
+        ack_seconds,
+        barrier_seconds,
+    }
 }
 
 async fn measure_cpu_percent(process: &ChildGuard) -> f64 {

@@ -63,19 +63,21 @@ impl Measurement {
     /// Divides the time from `start` to `end` among the commands that ran in it, and the gaps.
     pub fn new(start: Duration, end: Duration, timed_commands: &[TimedCommand]) -> Self {
         let mut gap_start = start;
-        let mut commands = [None; 2];
+        let mut commands: [Option<f64>; 2] = [None; 2];
         let mut gaps = [0.0; 3];
         let mut extra_commands = Vec::new();
         for command in timed_commands {
-            // Additional commands are work of the agent: their time counts as part of the gap in
-            // which they ran.
-            let Some(index) = BASELINE_COMMANDS
+            let position = BASELINE_COMMANDS
                 .iter()
-                .position(|kind| *kind == command.kind)
-                .filter(|index| commands[*index].is_none())
-            else {
-                extra_commands.push(command.kind);
-                continue;
+                .position(|kind| *kind == command.kind);
+            let index = match position {
+                Some(index) if commands[index].is_none() => index,
+                // Any other command, or a second run, is extra work of the agent. Its time counts
+                // as part of the gap in which it ran.
+                _ => {
+                    extra_commands.push(command.kind);
+                    continue;
+                }
             };
             gaps[index] = millis(command.start.saturating_sub(gap_start));
             commands[index] = Some(millis(command.end - command.start));

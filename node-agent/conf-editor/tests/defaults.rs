@@ -31,18 +31,18 @@ fn lines(text: &[u8]) -> Vec<&[u8]> {
 fn diff_lines<'a>(old: &'a [u8], new: &'a [u8]) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
     let old = lines(old);
     let new = lines(new);
-    let before = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
-    let rest = old.len().min(new.len()) - before;
-    let after = old
+    let common_start = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
+    let max_common_end = old.len().min(new.len()) - common_start;
+    let common_end = old
         .iter()
         .rev()
         .zip(new.iter().rev())
         .take_while(|(a, b)| a == b)
         .count()
-        .min(rest);
+        .min(max_common_end);
     (
-        old[before..old.len() - after].to_vec(),
-        new[before..new.len() - after].to_vec(),
+        old[common_start..old.len() - common_end].to_vec(),
+        new[common_start..new.len() - common_end].to_vec(),
     )
 }
 

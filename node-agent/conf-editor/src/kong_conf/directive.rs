@@ -156,45 +156,38 @@ pub(super) fn edit_key(
     };
 
     let tokens = tokenize(conf, entry);
-    // The indexes of the tokens that stay.
-    let kept: Vec<usize> = (0..tokens.len())
+
+    let kept_indexes: Vec<usize> = (0..tokens.len())
         .filter(|i| !remove.contains(&tokens[*i].name))
         .collect();
-    if add.is_empty() && kept.len() == tokens.len() {
+    if add.is_empty() && kept_indexes.len() == tokens.len() {
         return Ok(conf.text.clone());
     }
     if key == PLUGINS {
-        check_plugins_edit(&tokens, &kept, add)?;
+        check_plugins_edit(&tokens, &kept_indexes, add)?;
     }
     if let Some(list) = conf.find_misreading(key) {
         return Err(list.error());
     }
 
     // Delete a line that kctl has added, once it says no more than Kong's default.
-    let is_default = kept
+    let is_default = kept_indexes
         .iter()
         .all(|i| key == PLUGINS && tokens[*i].name == "bundled");
     if add.is_empty() && is_default && conf.is_marked(entry) {
         return Ok(conf.without_line(entry));
     }
 
-    let cuts = if kept.is_empty() && key != PLUGINS {
-        // Also cut the blanks before the list. The first new name brings its own.
+    let cuts = if kept_indexes.is_empty() && key != PLUGINS {
+        // No name stays, so delete everything after the `=`, including the blanks.
         vec![after_equals_sign(conf, entry)]
     } else {
-        ranges_of_removed(&tokens, &kept)
+        ranges_of_removed(&tokens, &kept_indexes)
     };
     let mut splices = conf.deletions(entry, cuts);
 
     if !add.is_empty() {
-        // A list other than `plugins` may be empty, and then needs a blank after its `=`.
-        let separator = if key != PLUGINS && (kept.is_empty() || is_blank(&tokens)) {
-            " "
-        } else if kept.is_empty() {
-            ""
-        } else {
-            ","
-        };
+        let separator = separator_before_new_names(key, &tokens, &kept_indexes);
         let after_last_byte = entry.line.file_position(entry.raw.end - 1) + 1;
         splices.push((
             after_last_byte..after_last_byte,
@@ -202,6 +195,19 @@ pub(super) fn edit_key(
         ));
     }
     Ok(conf.spliced(splices))
+}
+
+/// The text between the remaining value and the names that are appended to it.
+fn separator_before_new_names(key: &str, tokens: &[Token], kept_indexes: &[usize]) -> &'static str {
+    if key != PLUGINS && (kept_indexes.is_empty() || is_blank(tokens)) {
+        // An empty list of this kind ends right after its `=`.
+        " "
+    } else if kept_indexes.is_empty() {
+        // An emptied `plugins` line has kept_indexes the blanks after its `=`.
+        ""
+    } else {
+        ","
+    }
 }
 
 /// Edits a file that has no line for `key`. `added` has the new names, joined by commas.
@@ -235,15 +241,15 @@ fn after_equals_sign(conf: &KongConf, entry: &Entry) -> Range<usize> {
     equals.unwrap_or(entry.raw.start) + 1..entry.raw.end
 }
 
-/// The range of each token whose index is not in `kept`. It includes the separator before the name,
-/// or the one after it if no earlier name stays.
-fn ranges_of_removed(tokens: &[Token], kept: &[usize]) -> Vec<Range<usize>> {
+/// The range of each token whose index is not in `kept_indexes`. It includes the separator before
+/// the name, or the one after it if no earlier name stays.
+fn ranges_of_removed(tokens: &[Token], kept_indexes: &[usize]) -> Vec<Range<usize>> {
     let mut ranges = Vec::new();
     for (i, token) in tokens.iter().enumerate() {
-        if kept.contains(&i) {
+        if kept_indexes.contains(&i) {
             continue;
         }
-        if kept.iter().any(|earlier| *earlier < i) {
+        if kept_indexes.iter().any(|earlier| *earlier < i) {
             ranges.push(tokens[i - 1].span.end..token.span.end);
         } else {
             let end = tokens.get(i + 1).map_or(token.end, |next| next.span.start);
@@ -256,7 +262,7 @@ fn ranges_of_removed(tokens: &[Token], kept: &[usize]) -> Vec<Range<usize>> {
 /// Returns an error if the edit would change the meaning of `plugins` beyond the requested names.
 fn check_plugins_edit(
     tokens: &[Token],
-    kept: &[usize],
+    kept_indexes: &[usize],
     add: &BTreeSet<&str>,
 ) -> Result<(), Failure> {
     let begins_with_off = tokens.first().is_some_and(|token| token.name == "off");
@@ -271,13 +277,15 @@ fn check_plugins_edit(
         return Err(Failure::new(Code::PLUGINS_EMPTY, message));
     }
 
-    let would_begin_with_off = kept.first().is_some_and(|i| tokens[*i].name == "off");
+    let would_begin_with_off = kept_indexes
+        .first()
+        .is_some_and(|i| tokens[*i].name == "off");
     if would_begin_with_off && !begins_with_off {
         let message = "without the name before it, `off` would switch all plugins off; \
             remove `off` from `plugins` first";
         return Err(Failure::new(Code::PLUGINS_OFF, message));
     }
-    if kept.is_empty() && add.is_empty() {
+    if kept_indexes.is_empty() && add.is_empty() {
         return Err(would_be_empty());
     }
     Ok(())

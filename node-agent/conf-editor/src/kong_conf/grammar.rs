@@ -232,18 +232,19 @@ pub(super) fn after_comment(text: &[u8], key: &str) -> Option<usize> {
 
 /// The start of the line after `#key = …` and the indented comments below it.
 fn end_of_documentation(text: &[u8], key: &str) -> Option<usize> {
-    let mut position = 0;
-    let mut end = None;
-    for line in text.split_inclusive(|byte| *byte == b'\n') {
-        position += line.len();
-        match end {
-            None if is_commented_setting(line, key) => end = Some(position),
-            Some(_) if is_indented_comment(line) => end = Some(position),
-            Some(_) => break,
-            None => {}
+    let mut lines = text.split_inclusive(|byte| *byte == b'\n');
+    let mut end = 0;
+    loop {
+        let line = lines.next()?;
+        end += line.len();
+        if is_commented_setting(line, key) {
+            break;
         }
     }
-    end.filter(|end| text[..*end].ends_with(b"\n"))
+    for comment in lines.take_while(|line| is_indented_comment(line)) {
+        end += comment.len();
+    }
+    text[..end].ends_with(b"\n").then_some(end)
 }
 
 /// Whether `line` is `#key = …`.

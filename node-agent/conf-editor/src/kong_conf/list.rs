@@ -19,8 +19,20 @@ pub struct MisreadList {
     pub lines: Vec<usize>,
     /// Never empty: `bundled` where the list names nothing.
     pub names: Vec<String>,
-    /// The first wrong name that Kong reads; `None`: it reads only the first line of the list.
-    wrong_name: Option<String>,
+    mistake: Mistake,
+}
+
+/// Why Kong misreads a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Mistake {
+    /// Kong reads this name with its quotation marks.
+    QuotedName(String),
+    /// Kong reads this text, which has blanks, brackets or the like, as one name.
+    MalformedName(String),
+    /// Kong looks for a plugin without a name.
+    ExtraComma,
+    /// The list continues in lines that Kong does not join to it.
+    LostLines,
 }
 
 impl KongConf {
@@ -43,12 +55,11 @@ impl KongConf {
         let value = String::from_utf8_lossy(&entry.value).into_owned();
         let (lost_text, lost_lines) = self.find_lost_lines(entry, &value);
 
-        let wrong_name = match find_wrong_name(&value) {
-            Some(name) => Some(name.to_owned()),
-            // The names in the first line are right, but Kong loses the lines below it.
-            None if !lost_text.is_empty() => None,
-            // An extra comma makes Kong look for a plugin without a name.
-            None if key == PLUGINS && has_extra_comma(&value) => Some(String::new()),
+        let mistake = match find_wrong_name(&value) {
+            Some(name) if name.contains(is_quote) => Mistake::QuotedName(name.to_owned()),
+            Some(name) => Mistake::MalformedName(name.to_owned()),
+            None if !lost_text.is_empty() => Mistake::LostLines,
+            None if key == PLUGINS && has_extra_comma(&value) => Mistake::ExtraComma,
             None => return None,
         };
 
@@ -61,7 +72,7 @@ impl KongConf {
             key,
             lines,
             names,
-            wrong_name,
+            mistake,
         })
     }
 
@@ -112,11 +123,7 @@ impl MisreadList {
     }
 
     pub fn code(&self) -> Code {
-        let quoted = self
-            .wrong_name
-            .as_ref()
-            .is_some_and(|name| name.contains(is_quote));
-        if quoted {
+        if matches!(self.mistake, Mistake::QuotedName(_)) {
             Code::PLUGINS_QUOTED
         } else {
             Code::PLUGINS_MALFORMED
@@ -127,25 +134,25 @@ impl MisreadList {
     pub fn explanation(&self) -> String {
         let key = self.key;
         let line = self.lines.first().copied().unwrap_or_default();
-        match &self.wrong_name {
-            Some(name) if self.code() == Code::PLUGINS_QUOTED => {
+        match &self.mistake {
+            Mistake::QuotedName(name) => {
                 format!(
                     "Kong reads the quotation marks in `{key}` (line {line}) as part of the \
                      names: {}",
                     quote_name(name)
                 )
             }
-            Some(name) if name.is_empty() => {
+            Mistake::ExtraComma => {
                 format!(
                     "`{key}` (line {line}) has an extra comma, so Kong looks for a plugin \
                      without a name"
                 )
             }
-            Some(name) => format!(
+            Mistake::MalformedName(name) => format!(
                 "`{key}` (line {line}) must separate names with commas; Kong looks for a plugin {}",
                 quote_name(name)
             ),
-            None => format!(
+            Mistake::LostLines => format!(
                 "`{key}` (line {line}) continues in the next line, which Kong does not read as \
                  part of it"
             ),

@@ -161,27 +161,30 @@ fn find_managed_ranges(
     managed_path: &ManagedLuaPath,
 ) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
-    let mut start = 0;
-    loop {
-        let end = raw[start..]
-            .iter()
-            .position(|b| *b == b';')
-            .map_or(raw.len(), |i| start + i);
-        let entry = String::from_utf8_lossy(&grammar::unescape(&raw[start..end])).into_owned();
-        if managed_path.link_dir_of(&entry).is_some() {
-            let range = if end < raw.len() {
+    let value_end = offset + raw.len();
+    let mut start = offset;
+    for entry in raw.split(|byte| *byte == b';') {
+        let end = start + entry.len();
+        let entry = grammar::unescape(entry);
+        if managed_path
+            .link_dir_of(&String::from_utf8_lossy(&entry))
+            .is_some()
+        {
+            let range = if end < value_end {
+                // Include the semicolon after the entry.
                 start..end + 1
+            } else if start > offset {
+                // The last entry has none, so include the one before it.
+                start - 1..end
             } else {
-                start.saturating_sub(1)..end
+                start..end
             };
             match ranges.last_mut() {
-                Some(last) if last.end >= offset + range.start => last.end = offset + range.end,
-                _ => ranges.push(offset + range.start..offset + range.end),
+                Some(last) if last.end >= range.start => last.end = range.end,
+                _ => ranges.push(range),
             }
-        }
-        if end == raw.len() {
-            return ranges;
         }
         start = end + 1;
     }
+    ranges
 }

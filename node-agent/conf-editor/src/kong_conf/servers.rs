@@ -4,6 +4,9 @@
 //! If the user has a server for the same plugin, kctl's *replaces* it: the user's server leaves
 //! that list, and a line `pluginserver_kctl_…_replaces` remembers it. So a rollback can list it
 //! again. Its own lines stay until the plugin is removed.
+//!
+//! A *plugin server* is a process beside Kong that runs a plugin written in Go. In this file, *own*
+//! means kctl's, as opposed to the user's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,7 +156,7 @@ pub(super) fn edit(
         return Ok(conf);
     }
 
-    // Edit the list, which must be plain text for that.
+    // Edit the list. The first call only checks that its value is plain text.
     directive::names_in(&conf, NAMES)?;
     let added = new_list.difference(&old_list).map(String::as_str).collect();
     let removed = &old_list - &new_list;
@@ -169,7 +172,7 @@ pub(super) fn edit(
     }
     edited = edited.without_keys(|key| is_own_key(key) || obsolete_keys.contains(key))?;
 
-    // Each line goes right below the list, so the last one comes first.
+    // Each line is inserted right below the list, so insert them in reverse order.
     for (key, value) in lines.iter().rev() {
         let below = edited.entry(NAMES).map(|list| list.line.span.end);
         edited =
@@ -191,7 +194,7 @@ pub(super) fn edit(
 struct UserServers {
     /// These stay off the list. The key is the name of kctl's server.
     replaced: BTreeMap<String, String>,
-    /// These are listed again, because kctl gives their plugin back.
+    /// These are listed again, because kctl no longer manages their plugin.
     restored: Vec<String>,
     /// These lose their lines, because kctl removes their plugin or runs it without a server.
     obsolete: Vec<String>,

@@ -43,17 +43,18 @@ pub fn edit(
             key_line,
             items,
             indent,
-            marked,
+            marked: is_key_added_by_kctl,
         } => {
             let keeps_nothing = items.iter().all(|item| remove.contains(&item.name));
             if keeps_nothing && add.is_empty() {
-                return clear_block_list(text, key, key_line, items, *marked);
+                return clear_block_list(text, key, key_line, items, *is_key_added_by_kctl);
             }
 
             let list_end = items.last().map_or(key_line.end, |item| item.line.end);
             // If kctl added all names to an empty list, mark the new ones too. Removing the last
             // one then restores the list.
-            let all_added_by_kctl = items.iter().all(|item| is_marked(text, item)) && !*marked;
+            let all_added_by_kctl =
+                items.iter().all(|item| is_marked(text, item)) && !*is_key_added_by_kctl;
             let mark = if all_added_by_kctl {
                 format!(" {MARK}")
             } else {
@@ -89,18 +90,18 @@ fn clear_block_list(
     key: &str,
     key_line: &Range<usize>,
     items: &[Item],
-    marked: bool,
+    is_key_added_by_kctl: bool,
 ) -> String {
     let names = items.iter().map(|item| item.line.clone());
-    if marked {
+    if is_key_added_by_kctl {
         return remove_ranges(text, std::iter::once(key_line.clone()).chain(names));
     }
     if items.iter().all(|item| is_marked(text, item)) {
         return remove_ranges(text, names);
     }
-    let colon = key_line.start + text[key_line.clone()].find(':').unwrap_or(key.len()) + 1;
+    let after_colon = key_line.start + text[key_line.clone()].find(':').unwrap_or(key.len()) + 1;
     let text = remove_ranges(text, names);
-    format!("{} []{}", &text[..colon], &text[colon..])
+    format!("{} []{}", &text[..after_colon], &text[after_colon..])
 }
 
 /// Edits a list in brackets. `inside` is the range between them.
@@ -153,14 +154,14 @@ fn find_flow_cuts(items: &[Item], remove: &BTreeSet<String>) -> Vec<Range<usize>
 fn remove_ranges(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> String {
     let mut kept = String::with_capacity(text.len());
     let mut at = 0;
-    let mut cut_to_end = false;
+    let mut removes_unterminated_last_line = false;
     for range in ranges {
         kept.push_str(&text[at..range.start]);
         at = range.end;
-        cut_to_end = range.end == text.len() && !text[range].ends_with('\n');
+        removes_unterminated_last_line = range.end == text.len() && !text[range].ends_with('\n');
     }
     kept.push_str(&text[at..]);
-    if cut_to_end {
+    if removes_unterminated_last_line {
         // The last line had no line break, so the new last line has none either.
         let end = kept
             .strip_suffix('\n')

@@ -62,6 +62,12 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
+    /// The text after the `#`, if the whole line is a comment.
+    fn comment_text(&self) -> Option<&str> {
+        let comment = self.text.trim_start().strip_prefix('#')?;
+        Some(comment.trim_start_matches(['#', ' ']))
+    }
+
     /// Whether the line is `key:` at the top level, with or without a value.
     fn has_key(&self, key: &str) -> bool {
         let Some(rest) = self.text.strip_prefix(key) else {
@@ -315,8 +321,9 @@ fn parse_name(text: &str) -> Option<String> {
     plain.then(|| name.to_owned())
 }
 
-/// Where to insert a missing key: below the comment that documents it, else at the end, else (when
-/// that would change the value before it) at the beginning.
+/// Where to insert a missing key. The best place is below a comment that documents the key, and the
+/// next best is the end of the file. If the file ends in a block scalar or without a line break,
+/// appending could change its last value, so the key goes to the beginning.
 fn insert_position(text: &str, lines: &[Line<'_>], key: &str) -> usize {
     if let Some(position) = end_of_commented_list(lines, key) {
         return position;
@@ -337,21 +344,18 @@ fn insert_position(text: &str, lines: &[Line<'_>], key: &str) -> usize {
 
 /// The position after a comment `# key:` and the `# - item` lines below it.
 fn end_of_commented_list(lines: &[Line<'_>], key: &str) -> Option<usize> {
-    let mut end = None;
-    for line in lines.iter().filter(|line| line.is_yaml) {
-        let comment = line
-            .text
-            .trim_start()
-            .strip_prefix('#')
-            .map(|rest| rest.trim_start_matches(['#', ' ']));
-        match (end, comment) {
-            (None, Some(rest)) if begins_with_key(rest, key) => end = Some(line.at.end),
-            (Some(_), Some(rest)) if rest.starts_with("- ") => end = Some(line.at.end),
-            (Some(_), _) => break,
-            (None, _) => {}
-        }
-    }
-    end
+    let mut yaml_lines = lines.iter().filter(|line| line.is_yaml);
+    let key_line = yaml_lines.find(|line| {
+        line.comment_text()
+            .is_some_and(|text| begins_with_key(text, key))
+    })?;
+    let last_item = yaml_lines
+        .take_while(|line| {
+            line.comment_text()
+                .is_some_and(|text| text.starts_with("- "))
+        })
+        .last();
+    Some(last_item.unwrap_or(key_line).at.end)
 }
 
 fn begins_with_key(text: &str, key: &str) -> bool {

@@ -153,7 +153,7 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
     let has_same_subject =
         cause.subject.is_none() || effect.subject.is_none() || cause.subject == effect.subject;
 
-    // Whatever the cause is, its corrected Lua path may lead to the files.
+    // Any finding whose repair corrects the Lua path may explain why Lua misses a plugin.
     if *code == Code::PLUGIN_ELSEWHERE && repairs_lua_path(cause) {
         return true;
     }
@@ -208,7 +208,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
                     Code::IN_USE_NOT_ENABLED | Code::CONF_NOT_IN_EFFECT | Code::NOT_PREPARED
                 )
         }
-        // A key other than the list of plugins affects only the plugins that its details name.
+        // This finding has a subject unless the repeated key is the list of plugins. Such a key
+        // explains only the missing files of plugins that the finding mentions.
         Code::CONF_KEY_TWICE if cause.subject.is_some() => {
             is_missing_file && effect.subject.is_some() && mentions_subject(cause, effect)
         }
@@ -251,7 +252,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             is_symptom || (has_same_subject && is_load_error)
         }
         Code::OLD_STYLE_PLUGIN | Code::FILES_SHADOWED => has_same_subject && is_load_error,
-        // Without a subject, no plugin depends on the leaked entries.
+        // The subject is a plugin that Kong finds only through a shell's `LUA_PATH`. Without such a
+        // plugin, the finding explains nothing.
         Code::LUA_PATH_LEAKED => {
             cause.subject.is_some()
                 && (is_symptom || (cause.subject == effect.subject && is_load_error))
@@ -308,7 +310,7 @@ fn repairs_lua_path(finding: &Finding) -> bool {
     };
     edits
         .iter()
-        .filter_map(|(_, text)| text.as_ref())
+        .filter_map(|edit| edit.new_text.as_ref())
         .any(|text| text.starts_with("lua_package_path"))
 }
 
@@ -375,7 +377,7 @@ fn drop_needless_repairs(findings: &mut [Finding]) {
         .filter(|finding| finding.can_fix)
         .map(|finding| finding.code.clone())
         .collect();
-    let automatic_codes: Vec<Code> = findings
+    let codes_repaired_without_asking: Vec<Code> = findings
         .iter()
         .filter(|finding| finding.can_fix && !finding.asks)
         .map(|finding| finding.code.clone())
@@ -395,7 +397,7 @@ fn drop_needless_repairs(findings: &mut [Finding]) {
             .is_some_and(|repair| *repair != Repair::Load);
         if does_more_than_load {
             finding.drop_repair();
-        } else if automatic_codes.contains(cause) {
+        } else if codes_repaired_without_asking.contains(cause) {
             // The cause's repair loads kong.conf anyway, so that needs no confirmation.
             finding.asks = false;
         }

@@ -1,7 +1,7 @@
 //! Finds the Kong of a machine that is being set up, and the systemd unit that starts it.
 //!
-//! The result goes into the agent's configuration. So this takes more evidence into account than
-//! [`locate`], which guesses at each start, and it fails where the evidence contradicts a guess.
+//! `kctl node init` writes the result into the agent's configuration. So this module uses more
+//! evidence than [`locate`], the agent's quick guess at each start, and fails if in doubt.
 //!
 //! For each path, the first of these counts: the user's option, the start command in the unit, the
 //! command line of a process above Kong's master, and Kong's default.
@@ -33,7 +33,8 @@ pub struct Installation {
     pub bin: PathBuf,
     pub conf: PathBuf,
     pub prefix: PathBuf,
-    /// Only a template that was named; the agent finds a visible one by itself.
+    /// The nginx template from the user's options. The agent itself finds a template that Kong's
+    /// start command names.
     pub nginx_conf: Option<PathBuf>,
     pub unit: Option<String>,
     pub is_running: bool,
@@ -98,13 +99,14 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
     let tree = known_prefix.as_deref().and_then(ProcessTree::of);
     let unit = find_unit(known_prefix.as_deref(), tree.as_ref());
 
-    // Find the start command: in the unit, or else in the title of a process above the master.
+    // Find the start command: in the unit, or else in the command line of an ancestor of Kong's
+    // master.
     let parent_commands = tree
         .iter()
         .flat_map(|tree| process::ancestor_commands(tree.master.pid));
     let unit_start = unit.as_ref().and_then(StartCommand::of);
     let bin = find_executable(options, unit_start.as_ref())?;
-    let is_from_title = unit_start.is_none() && options.conf.is_none();
+    let is_conf_from_process = unit_start.is_none() && options.conf.is_none();
     let start = unit_start.or_else(|| {
         parent_commands
             .into_iter()
@@ -117,19 +119,18 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
         .map(working_directory::of)
         .or_else(|| unit.as_ref()?.directory());
     let absolute = |path: &PathBuf| directory.as_deref().unwrap_or(Path::new("/")).join(path);
-    let named_conf = options
-        .conf
-        .clone()
-        .or_else(|| start.as_ref()?.conf.as_ref().map(absolute));
-    if is_from_title
+    let start_conf = start.as_ref().and_then(|start| start.conf.as_ref());
+    let start_prefix = start.as_ref().and_then(|start| start.prefix.as_ref());
+    let named_conf = options.conf.clone().or(start_conf.map(absolute));
+    if is_conf_from_process
         && let Some(conf) = &named_conf
         && let Some(tree) = &tree
     {
-        check_title(conf, tree)?;
+        check_conf_from_process(conf, tree)?;
     }
     let mut location = KongLocation {
         conf: named_conf.clone().unwrap_or_else(locate::conf),
-        prefix: known_prefix.or_else(|| start.as_ref()?.prefix.as_ref().map(absolute)),
+        prefix: known_prefix.or(start_prefix.map(absolute)),
         bin,
         nginx_conf: options.nginx_conf.clone(),
         credentials: Credentials::new(None, None, None),
@@ -186,9 +187,9 @@ fn ensure_files_exist(location: &KongLocation) -> Result<(), Fault> {
     Err(fault.hint("name the files that Kong is started with: --conf, --nginx-conf"))
 }
 
-/// Checks a kong.conf that only the title of a process names. Kong's user chooses these titles, and
-/// must not make root edit just any file.
-fn check_title(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
+/// Checks a kong.conf whose path comes only from the command line of a process. Kong's user can
+/// forge that command line, and must not be able to make root edit an arbitrary file.
+fn check_conf_from_process(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
     // The file is trusted if Kong's user owns it anyway, or if it is clearly a kong.conf.
     let is_doubtful = |file: ConfFile| file.owner.0 != tree.rights.user && !file.is_clearly_kongs();
     if tree.rights.drops_root()

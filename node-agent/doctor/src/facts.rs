@@ -40,7 +40,7 @@ pub struct Facts {
     pub prefix: PathBuf,
     /// The folder that Kong runs in, or would be started in. Relative entries of its Lua path start
     /// there.
-    pub directory: PathBuf,
+    pub working_dir: PathBuf,
     /// The dialect of this Kong, or of the newest known one if its version is unknown.
     pub dialect: Dialect,
     /// The answer of `kong version`.
@@ -64,12 +64,12 @@ pub struct Facts {
     pub plugins: BTreeMap<String, PluginFiles>,
     pub servers: PluginServers,
     /// Bundled plugins with another copy on the user's own Lua path.
-    pub shadowed: BTreeMap<String, PathBuf>,
-    /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins
-    /// that failed before. `None`: there was no trial.
+    pub shadowed_bundled_plugins: BTreeMap<String, PathBuf>,
+    /// The errors of a *scratch Kong*: a second Kong that the doctor starts in a temporary prefix,
+    /// with the plugins of kong.conf. Empty if all plugins load; `None` if that test did not run.
     pub load_failures: Option<Vec<LoadFailure>>,
-    /// Why there was no trial, or only a part of it.
-    pub untested: Option<Failure>,
+    /// Why that test did not run, or ran only in part.
+    pub untested_reason: Option<Failure>,
     pub database: Database,
     /// Kong's error about the file with the declarative configuration.
     pub declarative_error: Option<Failure>,
@@ -87,7 +87,7 @@ pub struct Conf {
     /// Names in `plugins` as Kong reads them.
     pub names: Vec<String>,
     /// Why the names cannot be read from the text.
-    pub unmanaged: Option<Failure>,
+    pub plugin_list_error: Option<Failure>,
     pub values: BTreeMap<String, String>,
     /// The file itself; `None` for a kong.yml.
     pub text: Option<KongConf>,
@@ -202,25 +202,25 @@ pub struct PluginFiles {
     pub handlers: Vec<PathBuf>,
     pub schemas: Vec<PathBuf>,
     /// The entry of the Lua path that leads to the first handler, if it is relative.
-    pub relative: Option<String>,
+    pub relative_path_entry: Option<String>,
     /// Symbolic links on the way to its files that lead nowhere.
-    pub dangling: Vec<PathBuf>,
+    pub dangling_links: Vec<PathBuf>,
     /// Folders in places where a Lua file should be.
-    pub folders: Vec<PathBuf>,
+    pub folders_named_lua: Vec<PathBuf>,
     /// Where its files are, when Lua does not find them.
-    pub elsewhere: Option<PathBuf>,
+    pub found_elsewhere: Option<PathBuf>,
     /// Its folder on the Lua path, when that lacks the handler, and the names in it.
-    pub incomplete: Option<(PathBuf, Vec<String>)>,
+    pub folder_without_handler: Option<(PathBuf, Vec<String>)>,
     /// An installed plugin with a similar name.
     pub similar_name: Option<SimilarName>,
     /// Files and folders that the workers may not read or enter.
     pub unreadable: Vec<PathBuf>,
     /// The user that the workers run as.
-    pub reader: u32,
+    pub worker_uid: u32,
     /// Set if the files do not match the digest in their path.
-    pub changed: Option<String>,
+    pub digest_mismatch: Option<String>,
     /// The sign that the plugin was written for Kong before 3.0.
-    pub old_style: Option<String>,
+    pub old_style_sign: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -271,13 +271,13 @@ impl Conf {
     /// Takes the facts that follow from the text alone.
     pub fn with_text(self, conf: &NodeConf, lines: Vec<Line>) -> Self {
         let names = conf.plugins();
-        let unmanaged = names.as_ref().err().cloned();
+        let plugin_list_error = names.as_ref().err().cloned();
         let values = conf.to_map();
         let text = conf.as_conf().cloned();
         Self {
             lines,
             names: names.unwrap_or_default(),
-            unmanaged,
+            plugin_list_error,
             values,
             text,
             ..self
@@ -296,9 +296,15 @@ impl PluginFiles {
     /// Whether some of its files may be on this node, also under another name or outside the Lua
     /// path.
     pub fn may_exist(&self) -> bool {
-        let lists = [&self.handlers, &self.schemas, &self.dangling, &self.folders];
-        let has_near_miss =
-            self.elsewhere.is_some() || self.similar_name.is_some() || self.incomplete.is_some();
+        let lists = [
+            &self.handlers,
+            &self.schemas,
+            &self.dangling_links,
+            &self.folders_named_lua,
+        ];
+        let has_near_miss = self.found_elsewhere.is_some()
+            || self.similar_name.is_some()
+            || self.folder_without_handler.is_some();
         has_near_miss || lists.iter().any(|list| !list.is_empty())
     }
 }
@@ -322,6 +328,11 @@ impl Facts {
 
     pub fn is_running(&self) -> bool {
         self.processes.state == State::Running
+    }
+
+    /// Whether the test in a scratch Kong has a result, and found no plugin that fails to load.
+    pub fn has_passed_load_test(&self) -> bool {
+        self.load_failures.as_ref().is_some_and(Vec::is_empty)
     }
 
     /// Whether the list in kong.conf names the plugin.

@@ -77,7 +77,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
         .map(|settings| settings.source)
         .unwrap_or_default();
     facts.processes = describe_processes(&facts.prefix, tree.as_ref(), env);
-    facts.directory = working_directory::of(&facts.prefix);
+    facts.working_dir = working_directory::of(&facts.prefix);
     facts.environment = start_environment::of(tree.as_ref());
     facts.conf = Some(match &settings {
         Ok(settings) => Ok(describe_conf(settings, env, location, dialect.grammar)),

@@ -78,8 +78,30 @@ pub struct Finding {
     pub repair: Option<Repair>,
 }
 
-/// A line of kong.conf by its number (from 1), with its new text. `None` deletes the line.
-pub type LineEdit = (usize, Option<String>);
+/// Replaces or deletes one line of kong.conf.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LineEdit {
+    /// The line's number, from 1.
+    pub number: usize,
+    /// `None` deletes the line.
+    pub new_text: Option<String>,
+}
+
+impl LineEdit {
+    fn replace(number: usize, text: String) -> Self {
+        Self {
+            number,
+            new_text: Some(text),
+        }
+    }
+
+    fn delete(number: usize) -> Self {
+        Self {
+            number,
+            new_text: None,
+        }
+    }
+}
 
 /// What `--fix` does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +133,7 @@ pub enum Repair {
 
 impl Repair {
     fn replace_line(number: usize, text: String) -> Self {
-        Self::Lines(vec![(number, Some(text))])
+        Self::Lines(vec![LineEdit::replace(number, text)])
     }
 
     /// Whether the repair works only if Kong's settings are in a file.

@@ -23,6 +23,15 @@ pub struct Line {
 }
 
 impl Line {
+    pub fn is_section_header(&self) -> bool {
+        self.section.is_some() && self.key.is_empty()
+    }
+
+    pub fn is_setting_in_section(&self) -> bool {
+        self.section.is_some() && !self.key.is_empty()
+    }
+
+    /// The value as a list of names, however the user has separated or quoted them.
     pub fn names(&self) -> Vec<String> {
         intended_names(&self.value)
     }
@@ -132,9 +141,12 @@ fn starts_comment(key: &str, before: &str, after: &str) -> bool {
     if !is_secret(key) {
         return before.is_empty() || space_before || space_after;
     }
-    // A secret may contain spaces and `#`. So only a `#` with a space after it, in place of the
-    // value, or one with a space before it and more words after it, counts as a comment.
-    (before.is_empty() && space_after) || (space_before && after.contains(char::is_whitespace))
+    // A secret may contain spaces and `#`, so only two forms count as a comment.
+    // `pg_password = # a comment`
+    let replaces_value = before.is_empty() && space_after;
+    // `pg_password = secret # a comment`
+    let follows_value = space_before && after.contains(char::is_whitespace);
+    replaces_value || follows_value
 }
 
 #[cfg(test)]

@@ -48,29 +48,39 @@ fn parse(text: &str) -> LogMessages {
             reloading_pid = Some(entry.pid);
         } else if !is_of_old_worker && let Some(why) = error_log::parse_iterator_failure(entry) {
             messages.stale_iterator = Some(why);
-        } else {
-            match error_log::classify_error(entry) {
-                Some(LoggedError::InitFailed(error)) => messages.reload_error = Some(error),
-                Some(LoggedError::Emergency(_))
-                    if has_notices && Some(entry.pid) != reloading_pid => {}
-                // nginx retries the bind several times; keep the first message.
-                Some(LoggedError::Emergency(error)) if error.contains("still could not bind") => {
-                    messages.emergency.get_or_insert(error);
+        } else if let Some(error) = error_log::classify_error(entry) {
+            let is_other_process = has_notices && Some(entry.pid) != reloading_pid;
+            let is_irrelevant = match error {
+                LoggedError::InitFailed(_) => false,
+                LoggedError::Emergency(_) => is_other_process,
+                LoggedError::WorkerInit(_) | LoggedError::Unsafe(_) | LoggedError::Runtime(_) => {
+                    is_of_old_worker
                 }
-                Some(LoggedError::Emergency(error)) => messages.emergency = Some(error),
-                Some(_) if is_of_old_worker => {}
-                Some(LoggedError::WorkerInit(error) | LoggedError::Unsafe(error)) => {
-                    messages.worker_init.get_or_insert(error);
-                }
-                // Lua repeats that phrase for a module that has failed before, without the cause.
-                Some(LoggedError::Runtime(error)) if !error.contains("loop or previous error") => {
-                    messages.runtime = Some(error);
-                }
-                Some(LoggedError::Runtime(_)) | None => {}
+            };
+            if !is_irrelevant {
+                record_error(&mut messages, error);
             }
         }
     }
     messages
+}
+
+/// Stores `error`, unless an earlier message of the same kind says more.
+fn record_error(messages: &mut LogMessages, error: LoggedError) {
+    match error {
+        LoggedError::InitFailed(text) => messages.reload_error = Some(text),
+        // nginx logs this after retrying a bind. The earlier message names the address.
+        LoggedError::Emergency(text) if text.contains("still could not bind") => {
+            messages.emergency.get_or_insert(text);
+        }
+        LoggedError::Emergency(text) => messages.emergency = Some(text),
+        LoggedError::WorkerInit(text) | LoggedError::Unsafe(text) => {
+            messages.worker_init.get_or_insert(text);
+        }
+        // Lua logs this for a module that has failed before, without the cause.
+        LoggedError::Runtime(text) if text.contains("loop or previous error") => {}
+        LoggedError::Runtime(text) => messages.runtime = Some(text),
+    }
 }
 
 /// The processes of the last configuration that was loaded. Only the log level `notice` names them.

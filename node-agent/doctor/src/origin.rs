@@ -1,4 +1,5 @@
-//! Infers where Kong's prepared settings come from if they differ from kong.conf.
+//! Infers why Kong's *prepared* settings, the output of its last `kong prepare`, differ from
+//! kong.conf. The doctor's checks choose their advice by the answer.
 //!
 //! Kong does not record that. The evidence is which keys differ, which variables are visible, which
 //! file is newer, and whether another file fits better.
@@ -66,7 +67,8 @@ pub fn difference(facts: &Facts) -> Difference {
         .into_iter()
         .partition(|key| conf.values.contains_key(key));
     Difference {
-        plugins: conf.unmanaged.is_none() && expanded(&conf.names) != expanded(&prepared.names),
+        plugins: conf.plugin_list_error.is_none()
+            && expanded(&conf.names) != expanded(&prepared.names),
         lua_path: !conf.lua_path.contains("{vault://") && conf.lua_path != prepared.lua_path,
         contradicted,
         added,
@@ -108,7 +110,8 @@ pub fn origin(facts: &Facts) -> Origin {
             Origin::EditedConf
         };
     }
-    // Kong has read the file as it is. A few other values then come from unseen variables.
+    // The file was not edited after `kong prepare`. Many differences point to another file, and a
+    // few to variables that the doctor cannot see.
     if better_match.is_some() || has_many_differences {
         Origin::OtherConf(better_match)
     } else {
@@ -139,7 +142,7 @@ pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
     let difference = difference(facts);
     let mut keys: BTreeSet<String> = match origin(facts) {
         Origin::Conf | Origin::OtherConf(_) => BTreeSet::new(),
-        // What the file sets was edited; the rest came from outside.
+        // The edit explains the keys that the file sets. The other keys came from variables.
         Origin::EditedConf => difference.added,
         Origin::Environment => difference.keys().into_iter().collect(),
     };

@@ -78,8 +78,7 @@ fn describe_configuration(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 
 fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = Vec::new();
-    let has_loaded =
-        facts.load_failures.as_ref().is_some_and(Vec::is_empty) && facts.untested.is_none();
+    let has_loaded = facts.has_passed_load_test() && facts.untested_reason.is_none();
     if let Some(conf) = facts.conf()
         && has_loaded
         && has_none(findings, &[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF])

@@ -220,7 +220,8 @@ impl<'a> Repairer<'a> {
         }
 
         change.remove.retain(|name| !change.add.contains(name));
-        // A line that takes effect again must not disable the bundled plugins.
+        // Kong may have ignored the corrected line so far, and loaded its default, `bundled`. Keep
+        // these plugins enabled.
         let edited_conf = NodeConf::parse(&text, self.facts.dialect.grammar)?;
         if lists_bundled(&self.file.conf) == Some(true)
             && lists_bundled(&edited_conf) == Some(false)
@@ -470,19 +471,19 @@ fn lua_dir(conf: &NodeConf) -> Option<PathBuf> {
 fn apply_line_edits(text: &[u8], edits: &[LineEdit]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for (index, line) in text.split_inclusive(|b| *b == b'\n').enumerate() {
-        match edits.iter().find(|(number, _)| *number == index + 1) {
-            None => out.extend_from_slice(line),
-            Some((_, None)) => {}
-            Some((_, Some(new))) => {
-                out.extend_from_slice(new.as_bytes());
-                // Keep the line's own ending.
-                let ending_length = line
-                    .iter()
-                    .rev()
-                    .take_while(|byte| matches!(byte, b'\r' | b'\n'))
-                    .count();
-                out.extend_from_slice(&line[line.len() - ending_length..]);
-            }
+        let Some(edit) = edits.iter().find(|edit| edit.number == index + 1) else {
+            out.extend_from_slice(line);
+            continue;
+        };
+        if let Some(new_text) = &edit.new_text {
+            out.extend_from_slice(new_text.as_bytes());
+            // Keep the line's own ending.
+            let ending_length = line
+                .iter()
+                .rev()
+                .take_while(|byte| matches!(byte, b'\r' | b'\n'))
+                .count();
+            out.extend_from_slice(&line[line.len() - ending_length..]);
         }
     }
     out
@@ -496,10 +497,13 @@ mod tests {
     #[test]
     fn only_the_lines_named_change() {
         let text = b"a = 1\r\n# c\nplugin = x\nb = 2";
-        let edits = [(3, Some("plugins = x".to_owned())), (1, None)];
+        let edits = [
+            LineEdit::replace(3, "plugins = x".to_owned()),
+            LineEdit::delete(1),
+        ];
         assert_eq!(apply_line_edits(text, &edits), b"# c\nplugins = x\nb = 2");
         assert_eq!(
-            apply_line_edits(text, &[(1, Some("z = 3".into()))]),
+            apply_line_edits(text, &[LineEdit::replace(1, "z = 3".into())]),
             b"z = 3\r\n# c\nplugin = x\nb = 2"
         );
     }

@@ -14,7 +14,7 @@ use strsim::damerau_levenshtein as distance;
 
 use crate::facts::Conf;
 use crate::lines::Line;
-use crate::{Facts, Finding, Repair};
+use crate::{Facts, Finding, LineEdit, Repair};
 
 /// A key may be a misspelling of another if at most so many characters differ.
 const MAX_TYPOS: usize = 2;
@@ -46,7 +46,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     };
 
     let mut findings = Vec::new();
-    if let Some(failure) = &conf.unmanaged {
+    if let Some(failure) = &conf.plugin_list_error {
         findings.push(
             Finding::warning(failure.code.clone(), &failure.message)
                 .detail("the doctor did not resolve or check its value")
@@ -67,13 +67,13 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
     let headers: Vec<&Line> = conf
         .lines
         .iter()
-        .filter(|line| line.key.is_empty() && line.section.is_some())
+        .filter(|line| line.is_section_header())
         .collect();
     let first = headers.first()?;
     let hidden_lines: Vec<&Line> = conf
         .lines
         .iter()
-        .filter(|line| !line.key.is_empty() && line.section.is_some())
+        .filter(|line| line.is_setting_in_section())
         .collect();
     if hidden_lines.is_empty() {
         return None;
@@ -93,7 +93,10 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
     let mut finding = Finding::warning(Code::CONF_SECTION, message)
         .fix(facts.then_load(&format!("delete line {} of {path}", first.number)))
         .repair_with_consent(Repair::Lines(
-            headers.iter().map(|line| (line.number, None)).collect(),
+            headers
+                .iter()
+                .map(|line| LineEdit::delete(line.number))
+                .collect(),
         ));
     // Name the ignored plugins, so that their errors can be linked to this finding.
     for line in hidden_lines
@@ -124,8 +127,8 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
         .filter(|line| line.section.is_none() && !reported_lines.contains(&line.number));
 
     let Some(known_keys) = facts.rendered().map(|rendered| &rendered.known) else {
-        // Without a rendered configuration, report only keys that almost equal the key of the
-        // plugin list.
+        // Kong's keys are known only from a successful `kong prepare`. Without it, report only keys
+        // that are one typo away from the key of the plugin list.
         let similar_lines = lines.filter(|line| distance(&line.key, facts.plugins_key()) == 1);
         return similar_lines
             .map(|line| report_unknown_key(facts, conf, line, Some(facts.plugins_key().into())))
@@ -221,7 +224,7 @@ fn report_unknown_key(
 
 /// Checks the effective value of the plugin list.
 fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
-    if conf.unmanaged.is_some() {
+    if conf.plugin_list_error.is_some() {
         return None;
     }
     let line = conf.line(facts.plugins_key())?;
@@ -229,7 +232,8 @@ fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
         return Some(ignored_lines::report_misread_list(facts, conf, &list));
     }
 
-    // An empty list is fine where Kong adds it to its bundled plugins.
+    // Old versions of Kong use another key, such as `custom_plugins`. The checks below do not apply
+    // to it.
     if facts.plugins_key() != "plugins" {
         return None;
     }

@@ -273,15 +273,18 @@ fn find_plugin_on_leaked_path<'a>(
         .filter_map(|entry| entry.split_once('?'))
         .map(|(root, _)| root)
         .collect();
-    missing_plugins
-        .filter_map(|load_failure| load_failure.plugin.as_deref())
-        .find_map(|name| {
-            let file = facts.plugins.get(name)?.handlers.first()?;
-            let is_below_root = roots
+    for name in missing_plugins.filter_map(|load_failure| load_failure.plugin.as_deref()) {
+        if let Some(files) = facts.plugins.get(name)
+            && let Some(handler) = files.handlers.first()
+            && roots
                 .iter()
-                .any(|root| !root.is_empty() && file.starts_with(root));
-            is_below_root.then(|| (name, file.parent().unwrap_or(file).display().to_string()))
-        })
+                .any(|root| !root.is_empty() && handler.starts_with(root))
+        {
+            let folder = handler.parent().unwrap_or(handler);
+            return Some((name, folder.display().to_string()));
+        }
+    }
+    None
 }
 
 /// Finds a configuration that was prepared but never reloaded.

@@ -14,7 +14,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         .iter()
         .flat_map(|(name, files)| check_plugin(facts, name, files))
         .collect();
-    for (name, copy) in &facts.shadowed {
+    for (name, copy) in &facts.shadowed_bundled_plugins {
         findings.push(
             Finding::warning(
                 Code::FILES_SHADOWED,
@@ -35,7 +35,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
 fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if let Some(link) = files.dangling.first() {
+    if let Some(link) = files.dangling_links.first() {
         findings.push(
             Finding::error(
                 Code::LINK_DANGLING,
@@ -55,7 +55,7 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
     if !files.unreadable.is_empty() {
         findings.push(report_unreadable(facts, name, files));
     }
-    if let Some(why) = &files.changed {
+    if let Some(why) = &files.digest_mismatch {
         findings.push(
             Finding::error(
                 Code::FILES_CHANGED,
@@ -71,7 +71,7 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
     }
 
     findings.extend(check_copies(name, files));
-    if let Some(sign) = &files.old_style {
+    if let Some(sign) = &files.old_style_sign {
         findings.push(
             Finding::error(
                 Code::OLD_STYLE_PLUGIN,
@@ -96,7 +96,7 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
         .collect::<Vec<_>>();
     let message = format!(
         "Kong's workers (user {}) cannot read the files of {name}",
-        files.reader
+        files.worker_uid
     );
     let finding = Finding::error(Code::FILES_UNREADABLE, message)
         .about(name)

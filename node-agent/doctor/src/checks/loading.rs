@@ -27,7 +27,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     if facts.load_failures.is_none() {
         findings.extend(find_missing_plugins(facts));
     }
-    findings.extend(facts.untested.as_ref().map(report_untested));
+    findings.extend(facts.untested_reason.as_ref().map(report_untested));
     findings.extend(check_used_plugins(facts));
     findings.extend(check_declarative_config(facts));
 
@@ -61,13 +61,13 @@ fn report_untested(failure: &Failure) -> Finding {
 
 /// The names that the next start loads.
 fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
-    let conf = facts.conf().filter(|conf| conf.unmanaged.is_none());
-    let names = match (origin(facts), conf, facts.prepared()) {
-        // If the list does not come from this kong.conf, or cannot be read there, the prepared
-        // configuration has it.
-        (Origin::Environment | Origin::OtherConf(_), _, Some(prepared))
-        | (_, None, Some(prepared)) => &prepared.names,
-        (_, conf, _) => &conf?.names,
+    let conf = facts.conf().filter(|conf| conf.plugin_list_error.is_none());
+    let is_set_elsewhere = matches!(origin(facts), Origin::Environment | Origin::OtherConf(_));
+    // If the list does not come from this kong.conf, or cannot be read there, take it from the
+    // output of the last `kong prepare`.
+    let names = match facts.prepared() {
+        Some(prepared) if is_set_elsewhere || conf.is_none() => &prepared.names,
+        _ => &conf?.names,
     };
     Some(facts.dialect.expand_bundled(names))
 }
@@ -146,7 +146,7 @@ fn describe_files(files: &PluginFiles, code: &Code) -> Vec<String> {
         return details;
     }
 
-    if let Some((folder, names)) = &files.incomplete {
+    if let Some((folder, names)) = &files.folder_without_handler {
         let content = match names.as_slice() {
             [] => "exists but is empty, as after a bind mount of a missing folder".to_owned(),
             names => format!("contains {}, but no handler.lua", names.join(", ")),
@@ -197,30 +197,30 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
     if !facts.is_in_conf(name) {
         return finding;
     }
-    match facts.in_use() {
-        Some(used) if used.contains(name) => finding.detail(format!(
+    let used = facts.in_use();
+    if used.is_some_and(|used| used.contains(name)) {
+        return finding.detail(format!(
             "{name} is in use, so removing it from the list would keep Kong from starting too"
-        )),
-        None if facts.database.is_used => {
-            finding.detail("kctl could not find out whether it is in use")
-        }
-        used => {
-            let repair = Repair::List {
-                add: Vec::new(),
-                remove: vec![name.to_owned()],
-            };
-            // Ask first if healthy workers still run the plugin, if it may be in use, or if the
-            // node may have it after all.
-            let is_serving = facts.is_loaded(name) && facts.log.worker_init.is_none();
-            let is_use_unknown = used.is_none() && facts.is_running();
-            let may_be_installed = facts.plugins.get(name).is_some_and(PluginFiles::may_exist)
-                || facts.servers.are_used;
-            if is_serving || is_use_unknown || may_be_installed {
-                finding.repair_with_consent(repair)
-            } else {
-                finding.repair(repair)
-            }
-        }
+        ));
+    }
+    if used.is_none() && facts.database.is_used {
+        return finding.detail("kctl could not find out whether it is in use");
+    }
+
+    let repair = Repair::List {
+        add: Vec::new(),
+        remove: vec![name.to_owned()],
+    };
+    // Ask first if healthy workers still run the plugin, if it may be in use, or if the
+    // node may have it after all.
+    let is_serving = facts.is_loaded(name) && facts.log.worker_init.is_none();
+    let is_use_unknown = used.is_none() && facts.is_running();
+    let may_be_installed =
+        facts.plugins.get(name).is_some_and(PluginFiles::may_exist) || facts.servers.are_used;
+    if is_serving || is_use_unknown || may_be_installed {
+        finding.repair_with_consent(repair)
+    } else {
+        finding.repair(repair)
     }
 }
 
@@ -239,7 +239,7 @@ fn find_missing_plugins(facts: &Facts) -> Vec<Finding> {
 
 fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
     // `checks/files.rs` reports these.
-    if !files.unreadable.is_empty() || !files.dangling.is_empty() {
+    if !files.unreadable.is_empty() || !files.dangling_links.is_empty() {
         return None;
     }
     let (code, message) = match (files.handlers.first(), files.schemas.first()) {
@@ -339,7 +339,9 @@ fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Findin
             .plugins
             .get(name)
             .is_some_and(|files| !files.handlers.is_empty() && !files.schemas.is_empty());
-    let is_editable = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
+    let is_editable = facts
+        .conf()
+        .is_some_and(|conf| conf.plugin_list_error.is_none());
     let add = format!("add {name} to {}", facts.setting(facts.plugins_key()));
     if !is_installed && let Some(misplaced) = misplaced::diagnose_files(facts, name) {
         return finding

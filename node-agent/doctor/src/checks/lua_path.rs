@@ -147,13 +147,13 @@ fn check_relative_entries(facts: &Facts) -> Option<Finding> {
     let relative_plugins = facts
         .plugins
         .iter()
-        .filter_map(|(name, files)| Some((name.as_str(), files.relative.as_ref()?)));
+        .filter_map(|(name, files)| Some((name.as_str(), files.relative_path_entry.as_ref()?)));
     let (names, entries): (Vec<&str>, Vec<&String>) = relative_plugins.unzip();
     let entry = entries.first()?;
-    let directory = facts.directory.display();
+    let directory = facts.working_dir.display();
     let absolute_path = kctl_node_agent::gateway::installation::resolve::absolute(
         lua_path(facts),
-        &facts.directory,
+        &facts.working_dir,
     );
     let message = format!(
         "{} {} found only from {directory}, {}: `{entry}` of {} is relative to it",

@@ -27,20 +27,24 @@ pub fn diagnose_files(facts: &Facts, name: &str) -> Option<Finding> {
         .plugins
         .get(name)
         .filter(|files| !are_complete(files))?;
-    if files.folders.is_empty() {
-        return Some(report_wrong_folder(facts, name, files.elsewhere.as_ref()?));
+    if files.folders_named_lua.is_empty() {
+        return Some(report_wrong_folder(
+            facts,
+            name,
+            files.found_elsewhere.as_ref()?,
+        ));
     }
     Some(report_folders(name, files))
 }
 
 fn are_complete(files: &PluginFiles) -> bool {
-    files.folders.is_empty() && !files.handlers.is_empty() && !files.schemas.is_empty()
+    files.folders_named_lua.is_empty() && !files.handlers.is_empty() && !files.schemas.is_empty()
 }
 
 /// Reports folders that stand where Lua files should be.
 fn report_folders(name: &str, files: &PluginFiles) -> Finding {
     let paths: Vec<String> = files
-        .folders
+        .folders_named_lua
         .iter()
         .map(|path| path.display().to_string())
         .collect();
@@ -76,9 +80,9 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
         .about(name)
         .detail("the list must contain the exact name of the plugin's folder in kong/plugins");
 
-    let editable_conf = facts
-        .conf()
-        .filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|listed| listed == name));
+    let editable_conf = facts.conf().filter(|conf| {
+        conf.plugin_list_error.is_none() && conf.names.iter().any(|listed| listed == name)
+    });
     let Some(conf) = editable_conf else {
         return Some(finding.fix(format!(
             "replace `{name}` with `{right_name}` where the list is set, then restart Kong"
@@ -103,7 +107,7 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
             names.push(listed);
         }
     }
-    // Under the older key, Kong always loads its bundled plugins.
+    // The keys of older Kong versions, such as `custom_plugins`, have no keyword `bundled`.
     if key != "plugins" {
         names.retain(|name| *name != "bundled");
     }
@@ -117,7 +121,8 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
 
 /// Reports a plugin whose files are in `actual_dir`, where Lua does not look.
 fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> Finding {
-    // The list may contain the name of the rock, and the folder have the plugin's own name.
+    // The user may have listed the LuaRocks package (`kong-plugin-foo`) instead of the plugin
+    // (`foo`). The folder then has the right name.
     let folder = actual_dir
         .file_name()
         .and_then(|name| name.to_str())
@@ -126,7 +131,7 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     let name = if is_rock_name { folder } else { listed_name };
     let path = lua_path::correct_path(origin::lua_path(facts));
     let place = actual_dir.display();
-    let expected_dir = find_expected_dir(&path, &facts.directory, name, actual_dir);
+    let expected_dir = find_expected_dir(&path, &facts.working_dir, name, actual_dir);
 
     let message = match &expected_dir {
         Some(expected_dir) if expected_dir != actual_dir => {
@@ -159,7 +164,7 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     }
     finding.detail(format!(
         "relative entries of the path start from {}, {}",
-        facts.directory.display(),
+        facts.working_dir.display(),
         lua_path::describe_working_dir(facts)
     ))
 }
@@ -213,11 +218,7 @@ fn suggest_fix(
     actual_dir: &Path,
     expected_dir: Option<&Path>,
 ) -> String {
-    let root = actual_dir
-        .ancestors()
-        .nth(3)
-        .filter(|root| actual_dir == root.join("kong/plugins").join(name));
-    if let Some(root) = root {
+    if let Some(root) = find_lua_root(actual_dir, name) {
         return lua_path::advise_new_path(facts, &prepend_root(path, root));
     }
     match expected_dir {
@@ -238,6 +239,12 @@ fn suggest_fix(
             )
         }
     }
+}
+
+/// Returns `ROOT` if `plugin_dir` is `ROOT/kong/plugins/NAME`, the layout that Lua needs.
+fn find_lua_root<'a>(plugin_dir: &'a Path, name: &str) -> Option<&'a Path> {
+    let root = plugin_dir.ancestors().nth(3)?;
+    (plugin_dir == root.join("kong/plugins").join(name)).then_some(root)
 }
 
 /// The Lua path with an entry for `root` at its front, unless it has one.

@@ -3,6 +3,9 @@
 //!
 //! In a finding, `says` quotes Kong, `fix` is the advice for the user, and `repair` is what
 //! `kctl doctor --fix` does.
+//!
+//! A reload (`Repair::Load`) can repair an error of the running workers if the plugins on disk load
+//! by now, which a test in a second Kong has shown.
 
 use kctl_node_agent::gateway::admin_api::Readiness;
 use kctl_node_agent::gateway::logs::kong_messages;
@@ -26,7 +29,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
     // Without its database Kong fails all other checks, whatever its plugins do.
     if let Some(outage) = find_database_outage(facts) {
-        // The check of the database reports its own trouble.
+        // If `trouble` is set, `checks/database.rs` reports it already.
         if facts.database.trouble.is_none() {
             findings.push(Finding::of(outage));
         }
@@ -90,7 +93,7 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
         "fix the plugin that Kong names and reload, or remove it from `{}`",
         facts.plugins_key()
     ));
-    let finding = if would_reload_succeed(facts) {
+    let finding = if facts.has_passed_load_test() {
         finding.repair(Repair::Load)
     } else {
         finding
@@ -121,11 +124,6 @@ fn report_worker_without_plugin(facts: &Facts, logged_error: &str) -> Finding {
     }
 }
 
-/// Whether the files on disk load by now, so that a reload is enough.
-fn would_reload_succeed(facts: &Facts) -> bool {
-    facts.load_failures.as_ref().is_some_and(Vec::is_empty)
-}
-
 /// Finds a node that no longer applies changes of plugin configurations. Kong cannot rebuild its
 /// plugins iterator while a plugin is in use that it has not loaded.
 fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
@@ -138,7 +136,7 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
             .map(String::as_str)
             .collect()
     });
-    // The log counts only without an Admin API, which tells the present state.
+    // The logged error may be out of date, so use it only if the Admin API gave no answer.
     let is_logged = root.is_none() && facts.log.stale_iterator.is_some();
     if missing.is_empty() && !is_logged {
         return None;
@@ -162,7 +160,7 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
         "enable {plugins} on this node, or delete the configurations that use it"
     ));
     let finding =
-        if would_reload_succeed(facts) && missing.iter().all(|name| facts.is_in_conf(name)) {
+        if facts.has_passed_load_test() && missing.iter().all(|name| facts.is_in_conf(name)) {
             finding.repair(Repair::Load)
         } else {
             finding
@@ -267,7 +265,7 @@ fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
         .and_then(|other| other.plugin.clone())
         .or_else(|| find_plugin_name(error));
 
-    if would_reload_succeed(facts) {
+    if facts.has_passed_load_test() {
         finding.repair(Repair::Load)
     } else {
         finding

@@ -4,7 +4,7 @@ use kctl_conf_editor::kong_conf::names_without_custom_plugins;
 
 use crate::facts::Conf;
 use crate::lines::Line;
-use crate::{Facts, Finding, Repair};
+use crate::{Facts, Finding, LineEdit, Repair};
 
 /// Completes a finding about `line`, whose key was meant to be the one that lists plugins.
 ///
@@ -17,7 +17,7 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
     // One of the two lists is switched off on purpose, so the user has to decide.
     let is_switched_off =
         conf.names.is_empty() || ignored_names.first().is_none_or(|name| name == "off");
-    if conf.unmanaged.is_some() || is_switched_off {
+    if conf.plugin_list_error.is_some() || is_switched_off {
         return finding.fix(format!(
             "delete line {} of {path}, or add its names to `{key}`",
             line.number
@@ -47,8 +47,8 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
                 effective_line.number, line.number
             ))
             .repair_with_consent(Repair::Lines(vec![
-                (line.number, None),
-                (effective_line.number, Some(text)),
+                LineEdit::delete(line.number),
+                LineEdit::replace(effective_line.number, text),
             ])),
     }
 }

@@ -48,8 +48,15 @@ pub struct Surroundings {
     variables: Variables,
     /// The user named no kong.conf, so Kong may have none.
     may_lack_conf: bool,
-    /// Under `run`, the copy of Kong's standard error.
+    /// The file to which `kctl node-agent run` copies Kong's standard error.
     pub(super) stderr_copy: Option<PathBuf>,
+}
+
+impl Surroundings {
+    /// Whether `kctl node-agent run` has started Kong. Only that command copies Kong's output.
+    fn is_supervised(&self) -> bool {
+        self.stderr_copy.is_some()
+    }
 }
 
 /// The settings that Kong starts with.
@@ -108,33 +115,21 @@ impl KongLocation {
         is_running: bool,
         cli: &Cli,
     ) -> Result<Settings, Failure> {
-        let Surroundings {
-            variables,
-            may_lack_conf,
-            stderr_copy,
-        } = &self.surroundings;
-        let is_under_run = stderr_copy.is_some();
-        let file = match ConfFile::read_user_path(&self.conf, grammar) {
-            // Kong may be configured by variables alone.
-            Err(error)
-                if error.code == Code::CONF_MISSING && *may_lack_conf && !variables.is_empty() =>
-            {
-                ConfFile::read_or_new(&self.conf, grammar)?
-            }
-            file => file?,
-        };
+        let variables = &self.surroundings.variables;
+        let is_supervised = self.surroundings.is_supervised();
+        let file = self.read_conf_or_empty(grammar)?;
         file.check_readable_by(|| cli.identity.clone())?;
 
         // In a container, all processes have the same variables, so this one has Kong's. Elsewhere,
         // root's variables may not be those of Kong's user.
-        let is_container = is_under_run || (file.is_new && cli.identity.source == Source::Guess);
+        let is_container = is_supervised || (file.is_new && cli.identity.source == Source::Guess);
         let variables = if is_container {
             variables.clone()
         } else {
             cli.identity.without_root_variables(variables)
         };
 
-        let source = if file.is_new || is_under_run {
+        let source = if file.is_new || is_supervised {
             ConfSource::Environment
         } else {
             ConfSource::File
@@ -158,29 +153,42 @@ impl KongLocation {
         Ok(settings)
     }
 
+    /// Reads kong.conf. If Kong may be configured by variables alone, a missing file counts as one
+    /// without settings.
+    fn read_conf_or_empty(&self, grammar: Grammar) -> Result<ConfFile, Failure> {
+        let may_be_missing =
+            self.surroundings.may_lack_conf && !self.surroundings.variables.is_empty();
+        match ConfFile::read_user_path(&self.conf, grammar) {
+            Err(error) if error.code == Code::CONF_MISSING && may_be_missing => {
+                ConfFile::read_or_new(&self.conf, grammar)
+            }
+            result => result,
+        }
+    }
+
     /// Writes the `KONG_…` variables into the in-memory copy of kong.conf.
     fn merge_variables(&self, settings: &mut Settings, variables: &Variables) {
         let Some(mut conf) = settings.file.conf.as_conf().cloned() else {
             return;
         };
-        let is_under_run = self.surroundings.stderr_copy.is_some();
+        let is_supervised = self.surroundings.is_supervised();
         for (name, value) in variables {
             if value.trim().is_empty() {
                 continue;
             }
             let key = name.trim_start_matches("KONG_").to_lowercase();
-            // `plugins` or `lua_package_path`.
-            let is_list = EDITED.contains(&key.as_str());
+            // The agent edits two lists: `plugins` and `lua_package_path`.
+            let is_edited_by_agent = EDITED.contains(&key.as_str());
             // The agent's copy has these values already, with kctl's additions.
-            if is_under_run && (is_list || conf.own_nginx_keys().contains(&key)) {
+            if is_supervised && (is_edited_by_agent || conf.own_nginx_keys().contains(&key)) {
                 continue;
             }
 
-            if is_list && settings.source == ConfSource::File {
+            if is_edited_by_agent && settings.source == ConfSource::File {
                 settings.source = ConfSource::Both;
             }
             // Kong accepts a list over several lines in a variable.
-            let value: String = if is_list {
+            let value: String = if is_edited_by_agent {
                 value.lines().map(str::trim).collect()
             } else {
                 value.clone()

@@ -20,7 +20,7 @@ const MAX_FOLDERS: usize = 2000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How deep to search below each starting folder.
 const MAX_DEPTH: usize = 7;
-/// A search starts at a likely folder and at its parents, so many folders in all.
+/// A search starts at a likely folder, and then at each of its three nearest ancestors.
 const START_LEVELS: usize = 4;
 /// Top-level folders that are small enough to search.
 const SEARCHABLE_TOP_DIRS: [&str; 2] = ["/opt", "/srv"];
@@ -67,25 +67,10 @@ pub fn find_folder_without_handler(
 /// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the
 /// folder of kong.conf), and their parents.
 pub fn choose_start_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
-    let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
-    let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
-    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner
-    // keeps plugins.
-    let (default_roots, custom_roots): (Vec<_>, Vec<_>) =
-        roots.partition(|root| matches!(*root, "" | "./"));
-    // Each root has a rank, which grows by one for each step to a parent.
-    let mut ranked_roots: Vec<(PathBuf, usize)> = custom_roots
-        .iter()
-        .map(|root| (directory.join(root), 0))
-        .collect();
-    ranked_roots.push((conf.to_owned(), 1));
-    if !default_roots.is_empty() {
-        ranked_roots.push((directory.to_owned(), 1));
-    }
-
     let mut starts: Vec<(PathBuf, usize)> = Vec::new();
-    for (root, root_rank) in ranked_roots {
+    for (root, root_rank) in rank_likely_dirs(lua_path, directory, conf) {
         for (level, folder) in root.ancestors().take(START_LEVELS).enumerate() {
+            // Each step up to a parent makes the folder less likely.
             let rank = root_rank + level;
             // `/` and most folders right below it are too large to search.
             let is_small = folder.components().count() > 2 || is_searchable_top_dir(folder);
@@ -98,6 +83,29 @@ pub fn choose_start_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<P
     // `/opt` and `/srv` come last, whatever their rank.
     starts.sort_by_key(|(folder, rank)| (is_searchable_top_dir(folder), *rank));
     starts.into_iter().map(|(folder, _)| folder).collect()
+}
+
+/// The folders that probably have plugins, each with a rank. A lower rank is searched earlier.
+fn rank_likely_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<(PathBuf, usize)> {
+    const CUSTOM_PATH_RANK: usize = 0;
+    const FALLBACK_RANK: usize = 1;
+
+    let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
+    let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
+    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner
+    // keeps plugins.
+    let (default_roots, custom_roots): (Vec<_>, Vec<_>) =
+        roots.partition(|root| matches!(*root, "" | "./"));
+    let mut ranked_roots: Vec<(PathBuf, usize)> = custom_roots
+        .iter()
+        .map(|root| (directory.join(root), CUSTOM_PATH_RANK))
+        .collect();
+    ranked_roots.push((conf.to_owned(), FALLBACK_RANK));
+    if !default_roots.is_empty() {
+        ranked_roots.push((directory.to_owned(), FALLBACK_RANK));
+    }
+
+    ranked_roots
 }
 
 fn is_searchable_top_dir(folder: &Path) -> bool {

@@ -30,7 +30,7 @@ pub fn gather(facts: &mut Facts) {
         let setting = lua_paths
             .settings
             .iter()
-            .find(|setting| resolve(&setting.value, &facts.directory, &module).is_some());
+            .find(|setting| resolve(&setting.value, &facts.working_dir, &module).is_some());
         if let Some(setting) = setting {
             conf.overridden_path_lines
                 .insert(name.clone(), setting.lines.start);

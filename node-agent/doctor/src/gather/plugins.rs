@@ -69,15 +69,15 @@ pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
 pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     // Lua searches the user's own path, then entries that have leaked from the `LUA_PATH` of a
     // shell, and then the default places.
-    let own_path = lua_path(facts).to_owned();
+    let configured_path = lua_path(facts).to_owned();
     let leaked = facts
         .prepared()
         .map(|prepared| prepared.leaked_lua_path.join(";"))
         .unwrap_or_default();
-    let full_path = format!("{own_path};{leaked};{}", default_lua_path(bin));
+    let full_path = format!("{configured_path};{leaked};{}", default_lua_path(bin));
     let search = LuaSearch {
         path: &full_path,
-        directory: &facts.directory,
+        directory: &facts.working_dir,
         reader,
         is_modern_kong: facts.dialect.is_3_or_later(),
     };
@@ -96,11 +96,11 @@ pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
         plugins.retain(|name, _| !facts.servers.plugins.contains(name));
     }
     if plugins.values().any(is_missing) {
-        search_for_missing(&mut plugins, facts, &own_path, &full_path);
+        search_for_missing(&mut plugins, facts, &configured_path, &full_path);
     }
 
     facts.plugins = plugins;
-    facts.shadowed = find_shadowed_bundled_plugins(facts, &own_path);
+    facts.shadowed_bundled_plugins = find_shadowed_bundled_plugins(facts, &configured_path);
 }
 
 /// The plugins that are listed or in use, except those bundled with Kong.
@@ -121,7 +121,7 @@ fn custom_plugin_names(facts: &Facts) -> BTreeSet<&String> {
 }
 
 fn is_missing(files: &PluginFiles) -> bool {
-    files.folders.is_empty() && files.handlers.is_empty()
+    files.folders_named_lua.is_empty() && files.handlers.is_empty()
 }
 
 /// Whether the running Kong or the scratch Kong has loaded the plugin, and the latter did not fail
@@ -140,31 +140,35 @@ fn is_known_to_load(facts: &Facts, name: &str) -> bool {
 fn search_for_missing(
     plugins: &mut BTreeMap<String, PluginFiles>,
     facts: &Facts,
-    own_path: &str,
+    configured_path: &str,
     full_path: &str,
 ) {
-    let directory = &facts.directory;
+    let directory = &facts.working_dir;
     let conf_dir = facts.conf_path.parent().unwrap_or(Path::new("/"));
-    let start_dirs = misplaced::choose_start_dirs(own_path, directory, conf_dir);
+    let start_dirs = misplaced::choose_start_dirs(configured_path, directory, conf_dir);
     let mut installed = misplaced::list_installed(full_path, directory);
     installed.extend(facts.dialect.bundled.iter().cloned());
 
     for (name, files) in plugins.iter_mut().filter(|(_, files)| is_missing(files)) {
-        files.incomplete = misplaced::find_folder_without_handler(name, full_path, directory);
+        files.folder_without_handler =
+            misplaced::find_folder_without_handler(name, full_path, directory);
         files.similar_name = find_similar(name, &installed);
         let is_only_misspelt = files
             .similar_name
             .as_ref()
             .is_some_and(|similar| similar.is_same_plugin);
         if !is_only_misspelt {
-            files.elsewhere = misplaced::find(name, &start_dirs);
+            files.found_elsewhere = misplaced::find(name, &start_dirs);
         }
     }
 }
 
 /// Finds bundled plugins that have another handler on the user's own Lua path.
-fn find_shadowed_bundled_plugins(facts: &Facts, own_path: &str) -> BTreeMap<String, PathBuf> {
-    let absolute_entries: Vec<_> = own_path
+fn find_shadowed_bundled_plugins(
+    facts: &Facts,
+    configured_path: &str,
+) -> BTreeMap<String, PathBuf> {
+    let absolute_entries: Vec<_> = configured_path
         .split(';')
         .filter(|entry| entry.starts_with('/'))
         .collect();
@@ -173,7 +177,7 @@ fn find_shadowed_bundled_plugins(facts: &Facts, own_path: &str) -> BTreeMap<Stri
     let mut shadowed = BTreeMap::new();
     for name in facts.dialect.bundled.iter() {
         let module = format!("kong.plugins.{name}.handler");
-        let Some(handler) = resolve::resolve(&path, &facts.directory, &module) else {
+        let Some(handler) = resolve::resolve(&path, &facts.working_dir, &module) else {
             continue;
         };
         // The path may contain Kong's own tree on purpose. The handler is
@@ -254,13 +258,13 @@ impl LuaSearch<'_> {
         let mut files = PluginFiles {
             handlers: self.find_copies(name, "handler"),
             schemas: self.find_copies(name, "schema"),
-            reader: self.reader.0,
+            worker_uid: self.reader.0,
             ..PluginFiles::default()
         };
         let first = self
             .candidates(name, "handler")
             .find(|(_, path)| path.is_file());
-        files.relative = first
+        files.relative_path_entry = first
             .filter(|(entry, _)| !entry.starts_with('/'))
             .map(|(entry, _)| entry.to_owned());
 
@@ -268,19 +272,19 @@ impl LuaSearch<'_> {
             let links = self
                 .candidates(name, part)
                 .filter_map(|(_, path)| find_dangling_link(&path));
-            files.dangling.extend(links);
+            files.dangling_links.extend(links);
             // Lua takes a folder for the file and stops searching.
             let before = self
                 .candidates(name, part)
                 .take_while(|(_, path)| !path.is_file());
-            files.folders.extend(
+            files.folders_named_lua.extend(
                 before
                     .map(|(_, path)| path)
                     .filter(|path| is_folder_named_lua(path)),
             );
         }
-        files.dangling.sort();
-        files.dangling.dedup();
+        files.dangling_links.sort();
+        files.dangling_links.dedup();
 
         let directory = files
             .handlers
@@ -297,22 +301,22 @@ impl LuaSearch<'_> {
     fn examine_directory(&self, directory: &Path, name: &str, files: &mut PluginFiles) {
         let mut tree = Vec::new();
         walk(directory, MAX_DEPTH, &mut tree);
-        files.folders.extend(
+        files.folders_named_lua.extend(
             tree.iter()
                 .filter(|path| is_folder_named_lua(path))
                 .cloned(),
         );
-        files.folders.sort();
-        files.folders.dedup();
+        files.folders_named_lua.sort();
+        files.folders_named_lua.dedup();
 
         let unreadable: BTreeSet<PathBuf> = tree
             .iter()
             .flat_map(|file| find_unreadable(file, self.reader))
             .collect();
         files.unreadable = unreadable.into_iter().collect();
-        files.changed = check_digest(directory, name);
+        files.digest_mismatch = check_digest(directory, name);
         if self.is_modern_kong {
-            files.old_style = tree
+            files.old_style_sign = tree
                 .iter()
                 .find_map(|file| find_old_style_sign(file, directory));
         }

@@ -33,7 +33,7 @@ pub async fn gather(
     let mut servers = PluginServers {
         are_used: !configured_servers.is_empty()
             || env.is_some_and(|env| !plugin_servers::of(env).is_empty()),
-        broken: find_broken(&configured_servers, &facts.directory),
+        broken: find_broken(&configured_servers, &facts.working_dir),
         ..PluginServers::default()
     };
 
@@ -48,7 +48,7 @@ pub async fn gather(
     let deadline = tokio::time::Instant::now() + plugin_servers::start_time_left(tree);
     loop {
         servers.outages =
-            plugin_servers::find_outages(env, tree, &facts.prefix, &facts.directory).await;
+            plugin_servers::find_outages(env, tree, &facts.prefix, &facts.working_dir).await;
         if servers.outages.is_empty() || tokio::time::Instant::now() >= deadline {
             return servers;
         }
@@ -212,29 +212,34 @@ mod tests {
                 Path::new("/"),
             )
         };
-        let none = BTreeMap::new();
-        let servers = broken(&file, &none);
+        let empty = BTreeMap::new();
+
+        // `snake` has no command in the file, and Kong's default program for it does not exist.
+        let servers = broken(&file, &empty);
         let expected = BrokenPluginServer {
             name: "snake".into(),
             key: "pluginserver_snake_query_cmd".into(),
             why: "/usr/local/bin/snake does not exist".into(),
         };
         assert_eq!(servers, [expected]);
-        let outside = values(&[
+
+        // Variables drop `snake` from the list, and break the start command of `js`.
+        let overrides = values(&[
             ("KONG_PLUGINSERVER_NAMES", "js"),
             ("KONG_PLUGINSERVER_JS_START_CMD", "/nowhere/js"),
         ]);
-        let servers = broken(&file, &outside);
+        let servers = broken(&file, &overrides);
         assert_eq!(
             servers.iter().map(|s| s.key.as_str()).collect::<Vec<_>>(),
             ["pluginserver_js_start_cmd"]
         );
-        assert!(broken(&none, &none).is_empty());
+        assert!(broken(&empty, &empty).is_empty());
 
+        // A server needs no start command.
         let started_by_others = values(&[
             ("pluginserver_names", "a-b"),
             ("pluginserver_a_b_query_cmd", "sh"),
         ]);
-        assert!(broken(&started_by_others, &none).is_empty());
+        assert!(broken(&started_by_others, &empty).is_empty());
     }
 }

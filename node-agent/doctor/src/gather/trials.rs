@@ -104,17 +104,17 @@ impl Trials<'_> {
     /// Runs the tests that this version of Kong supports, and stores their results in `facts`.
     pub async fn run(&self, facts: &mut Facts) {
         if let Err(failure) = self.cli.check_can_read(&self.location.conf) {
-            facts.untested = Some(failure);
+            facts.untested_reason = Some(failure);
             return;
         }
 
-        // Versions of Kong that are restarted for a change are not tested with `kong prepare`.
+        // Kong before 0.11, which is restarted for a change, has no `kong prepare`.
         if facts.dialect.reload_method == ReloadMethod::Reload {
             (self.progress)("what Kong makes of kong.conf");
             facts.rendered = Some(self.render_conf(facts).await);
             self.render_prepared_conf(facts).await;
             if matches!(facts.rendered, Some(Err(_))) {
-                self.classify_render_failure(facts);
+                self.mark_untested_if_inconclusive(facts);
                 return;
             }
         }
@@ -122,7 +122,7 @@ impl Trials<'_> {
         let environment = self.start_environment(facts);
         if facts.database.is_used {
             (self.progress)("the database");
-            self.check_database(facts, &environment).await;
+            self.gather_database_facts(facts, &environment).await;
         }
 
         if facts.dialect.preflight_support == PreflightSupport::None {
@@ -141,19 +141,19 @@ impl Trials<'_> {
     }
 
     /// Marks the node as untested if the failure of `kong prepare` may not be the file's fault.
-    fn classify_render_failure(&self, facts: &mut Facts) {
+    fn mark_untested_if_inconclusive(&self, facts: &mut Facts) {
         let Some(Err(failure)) = &facts.rendered else {
             return;
         };
         if failure.code == Code::KONG_HANGS {
-            facts.untested = Some(failure.clone());
+            facts.untested_reason = Some(failure.clone());
         }
         // Kong's real user may have the rights that the guessed one lacks.
         if let Some(doubt) = self.cli.identity.guess_note()
             && kong_messages::may_lack_rights(&failure.message)
         {
             let message = format!("{doubt}, and as that user: {}", failure.message);
-            facts.untested = Some(Failure::new(Code::NO_PREFLIGHT, message));
+            facts.untested_reason = Some(Failure::new(Code::NO_PREFLIGHT, message));
             facts.rendered = None;
         }
     }
@@ -210,7 +210,8 @@ impl Trials<'_> {
     async fn render_conf(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
         if let Some(Ok(prepared)) = &mut facts.prepared {
-            // If Kong's executable is a script, it may always set its own `LUA_PATH`.
+            // Kong's executable may be a script that always sets `LUA_PATH`. Its entries show in
+            // this clean run too, so they have not leaked from a user's shell.
             let wrapper_entries =
                 kong_env::extra_lua_path_entries(&scratch.prefix(), rendered.lua_path());
             prepared
@@ -271,7 +272,7 @@ impl Trials<'_> {
             &outside,
             &self.file.text,
             facts.dialect.grammar,
-            &facts.directory,
+            &facts.working_dir,
         )
     }
 
@@ -284,7 +285,7 @@ impl Trials<'_> {
             .iter()
             .any(|name| environment.contains_key(*name));
         // Nothing is tested if the list is empty, or cannot be read from the file.
-        if conf.unmanaged.is_some() || (conf.names.is_empty() && !has_list_variable) {
+        if conf.plugin_list_error.is_some() || (conf.names.is_empty() && !has_list_variable) {
             facts.load_failures = Some(Vec::new());
             return;
         }
@@ -297,11 +298,11 @@ impl Trials<'_> {
                 boot_scratch_kong(self.location, self.cli, facts, &environment, &text).await;
             let failure = match outcome {
                 Ok(checked) => {
-                    facts.untested = checked.into_warning();
+                    facts.untested_reason = checked.into_warning();
                     break;
                 }
                 Err(failure) if preflight::is_inconclusive(&failure.code) => {
-                    facts.untested = Some(failure);
+                    facts.untested_reason = Some(failure);
                     // An empty list of failures would claim that the plugins load.
                     if failures.is_empty() {
                         return;
@@ -348,7 +349,7 @@ impl Trials<'_> {
     }
 
     /// Checks that the database answers and has all migrations. Asks the running Kong first.
-    async fn check_database(&self, facts: &mut Facts, environment: &Environment) {
+    async fn gather_database_facts(&self, facts: &mut Facts, environment: &Environment) {
         if facts.is_running()
             && let Some(api) = self.env.and_then(|env| self.location.admin_api(env))
             && let Err(outage) = api.check_database().await
@@ -426,7 +427,7 @@ impl Trials<'_> {
         if facts.database.is_used || file.is_empty() || has_load_failures {
             return None;
         }
-        let file = &facts.directory.join(file).to_string_lossy().into_owned();
+        let file = &facts.working_dir.join(file).to_string_lossy().into_owned();
         if !Path::new(file).is_file() {
             return Some(Failure::new(
                 Code::DECLARATIVE_CONFIG_INVALID,
@@ -463,7 +464,7 @@ pub async fn boot_scratch_kong(
         timeout: location.limit,
         required_memory: preflight::SCRATCH_KONG_MEMORY,
         dialect: facts.dialect.clone(),
-        working_dir: &facts.directory,
+        working_dir: &facts.working_dir,
         declarative_file: None,
         new_declarative_text: None,
         save_schemas: None,
@@ -488,13 +489,13 @@ fn without_plugin(
     {
         let list = environment.get(*key).cloned().unwrap_or_default();
         let names: Vec<&str> = list.split(',').map(str::trim).collect();
-        let rest: Vec<&str> = names
+        let remaining: Vec<&str> = names
             .iter()
             .copied()
             .filter(|listed| *listed != name)
             .collect();
-        let was_listed = rest.len() < names.len();
-        environment.insert((*key).to_owned(), format_list(&rest));
+        let was_listed = remaining.len() < names.len();
+        environment.insert((*key).to_owned(), format_list(&remaining));
         return was_listed.then(|| (environment, text.to_vec()));
     }
 
@@ -505,16 +506,16 @@ fn without_plugin(
     }
     let edited = remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl")));
     match (edited, grammar) {
-        (Ok(rest), _) => Some((environment, rest)),
+        (Ok(remaining), _) => Some((environment, remaining)),
         // The file cannot be edited automatically, or this was its only plugin. So override its
         // list with the variable.
         (Err(_), Grammar::Conf(style)) if style.lists == Lists::Plugins => {
-            let rest: Vec<&str> = names
+            let remaining: Vec<&str> = names
                 .iter()
                 .map(String::as_str)
                 .filter(|listed| *listed != name)
                 .collect();
-            environment.insert(LIST_VARIABLES[0].into(), format_list(&rest));
+            environment.insert(LIST_VARIABLES[0].into(), format_list(&remaining));
             Some((environment, text.to_vec()))
         }
         (Err(_), _) => None,

@@ -1,5 +1,7 @@
 //! Finds lines of kong.conf that Kong ignores silently, and plugin lists that Kong reads
 //! differently than a person.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, intended_names};
 use kctl_shared::codes::Code;
@@ -91,7 +93,7 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
     let mut edits: Vec<LineEdit> = earlier
         .iter()
         .flat_map(|setting| setting.lines.clone())
-        .map(|line| (line, None))
+        .map(LineEdit::delete)
         .collect();
     let finding = finding.fix(facts.then_load(&duplicate.advice()));
     Some(match merged_value {
@@ -104,12 +106,11 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
                 .unwrap_or_default();
             // The last setting may span several lines, which the merged value replaces.
             for number in last.lines.clone() {
-                let replacement = if number == effective_line {
-                    Some(line.clone())
+                if number == effective_line {
+                    edits.push(LineEdit::replace(number, line.clone()));
                 } else {
-                    None
-                };
-                edits.push((number, replacement));
+                    edits.push(LineEdit::delete(number));
+                }
             }
             finding.repair_with_consent(Repair::Lines(edits))
         }
@@ -141,9 +142,9 @@ pub fn report_misread_list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Fi
 
 /// Replaces the first of `lines` with `text`, and deletes the others.
 fn replace_lines(lines: &[usize], text: String) -> Repair {
-    let mut edits: Vec<LineEdit> = lines.iter().map(|number| (*number, None)).collect();
-    if let Some((_, replacement)) = edits.first_mut() {
-        *replacement = Some(text);
+    let mut edits: Vec<LineEdit> = lines.iter().copied().map(LineEdit::delete).collect();
+    if let Some(first) = edits.first_mut() {
+        first.new_text = Some(text);
     }
     Repair::Lines(edits)
 }

@@ -1,7 +1,14 @@
-//! Implements [`Changes`]: tests a change of plugins, makes it, proves it, and rolls it back.
+//! Implements [`Changes`], through which the agent's main loop changes Kong's plugins.
 //!
-//! A change passes through `scratch_setup` (the preflight), `enact` (checks, edit, rollback),
-//! `reload` and `prove`. The other modules each handle one special case on that way.
+//! A change passes through these modules:
+//!
+//! - `scratch_setup` runs the *preflight*: a test of the new plugins in a temporary prefix.
+//! - `enact` checks the node, edits kong.conf, and rolls back after a failure.
+//! - `reload` makes Kong load the edited file.
+//! - `prove` runs the *proof*: a check that Kong's new workers run the wanted releases.
+//!
+//! If Kong is down, `next_start` writes the change for Kong's next start instead. The other modules
+//! each handle one special case.
 
 pub(super) mod boot_check;
 mod broken_workers;
@@ -66,22 +73,7 @@ impl Changes for Kong {
 
         // A plugin that is added or upgraded needs a test and its migrations. A removal does not.
         if wanted.listed.contains_key(plugin) {
-            let start = self
-                .preflight_for_next_start(wanted, plugin, Preflight::Parse)
-                .await?;
-            let cli = self.cli(None)?;
-            let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
-            let obstacle = match self
-                .migrate_up(&[plugin], &edited, &cli, &start.environment)
-                .await
-            {
-                // The owner has to migrate before Kong starts, and Kong's command may need this
-                // release for that.
-                Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
-                Err(failure) => return Err(failure),
-                Ok(()) => start.other_plugins_failure,
-            };
-            *self.start_obstacle.lock() = obstacle;
+            self.test_and_migrate_for_next_start(wanted, plugin).await?;
         }
 
         // The proof of the next start must not read the errors of earlier starts.
@@ -107,15 +99,18 @@ impl Changes for Kong {
         let _change_guard = self.change_lock.lock().await;
         self.detect_version().await.map_err(EnactError::Refused)?;
 
-        // Two things must be read while the old release runs: the values that its successor drops,
-        // and what the data planes run. Another schema changes the entities that they get, as a
-        // write does. The change goes on even if the data planes stay unknown.
-        let remember_planes = tokio::time::timeout(
+        // Read two things while the old release still runs:
+        // - The configured values for which the new release has no field.
+        // - The configuration that each data plane runs, because a new schema changes the entities
+        //   that data planes receive. The change continues even if this request fails.
+        let record_planes = tokio::time::timeout(
             self.optional_request_timeout(intent.purpose),
             self.record_data_planes(),
         );
-        let (dropped, _planes_result) =
-            tokio::join!(self.find_dropped(wanted, before, intent), remember_planes);
+        let (dropped, _planes_result) = tokio::join!(
+            self.find_dropped_values(wanted, before, intent),
+            record_planes
+        );
 
         let result = self
             .enact_locked(wanted, before, intent.purpose, progress)
@@ -152,5 +147,34 @@ impl Changes for Kong {
             return Ok(());
         };
         self.finish_migrations_if_due().await
+    }
+}
+
+impl Kong {
+    /// Tests and migrates `plugin` while Kong is down. If another problem will still keep Kong from
+    /// starting, records that problem for the node's status.
+    async fn test_and_migrate_for_next_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure> {
+        let start = self
+            .preflight_for_next_start(wanted, plugin, Preflight::Parse)
+            .await?;
+        let cli = self.cli(None)?;
+        let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
+        let migration = self
+            .migrate_up(&[plugin], &edited, &cli, &start.environment)
+            .await;
+
+        let obstacle = match migration {
+            Ok(()) => start.other_plugins_failure,
+            // The user has to run the migrations by hand. Install the release anyway, because `kong
+            // migrations` may need it.
+            Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
+            Err(failure) => return Err(failure),
+        };
+        *self.start_obstacle.lock() = obstacle;
+        Ok(())
     }
 }

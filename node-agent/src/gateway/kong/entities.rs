@@ -1,4 +1,9 @@
 //! Reads and writes Kong's plugin entities, wherever the node keeps them.
+//!
+//! An *entity* is one stored configuration of a plugin. It is in the database, in a declarative
+//! file, or only in memory after `POST /config`. In a hybrid cluster, Kong pushes entities to its
+//! *data planes*. Before a write, the agent records what each data plane runs (its *baseline*), to
+//! tell afterwards which ones are *late*: they have not received the write.
 
 mod data_planes;
 pub(super) mod declare;
@@ -71,8 +76,8 @@ impl Entities for Kong {
         self.detect_version().await?;
         let api = self.entities_api()?;
         match api.put(entity).await {
-            // An undo may restore another release than the one that a removal saved the entity
-            // with.
+            // The entity may have been saved under another release, whose schema had more fields.
+            // Retry without those fields.
             Err(refusal) if refusal.code == Code::ENTITY_REFUSED => {
                 let fitted = fit_to_loaded(&api, entity).await.ok_or(refusal)?;
                 api.put(&fitted).await

@@ -39,7 +39,7 @@ impl Traffic for Kong {
     }
 
     fn sample_traffic(&self) -> Option<TrafficSample> {
-        let prepared = self.prepared_for_samples()?;
+        let prepared = self.read_prepared_cached()?;
         let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.sampler.lock();
         let mut sample = TrafficSample {
@@ -54,6 +54,7 @@ impl Traffic for Kong {
             sample.history = Some(self.read_history(sampler, &prepared, &tree));
         }
         sampler.read_into(&mut sample, &prepared, tree.master.pid);
+        // The count of requests is complete if there is an access log, or no proxy to count for.
         sample.is_counted = sampler.access_log.is_some() || !has_proxy(&prepared);
 
         self.add_workers(&mut sample, tree);
@@ -71,7 +72,7 @@ impl Traffic for Kong {
         if !sample.crashes.is_empty() {
             readings.on_worker_died();
         }
-        readings.add_to(&mut sample);
+        readings.drain_into(&mut sample);
         Some(sample)
     }
 
@@ -92,7 +93,7 @@ impl Traffic for Kong {
 impl Kong {
     /// As [`Self::read_prepared`], for what runs many times a second: parses the file only after it
     /// changed.
-    pub(super) fn prepared_for_samples(&self) -> Option<Arc<KongEnv>> {
+    pub(super) fn read_prepared_cached(&self) -> Option<Arc<KongEnv>> {
         let dialect = self.dialect();
         let file = dialect
             .prepared_file
@@ -100,13 +101,18 @@ impl Kong {
         let stamp = installation::stamp([file]);
 
         let cache = &mut self.sampler.lock().prepared;
-        cache.take_if(|(cached_stamp, prepared)| {
-            *cached_stamp != stamp || prepared.dialect != dialect
-        });
-        if cache.is_none() {
-            *cache = Some((stamp, Arc::new(self.read_prepared().ok()?)));
+        if let Some((cached_stamp, prepared)) = cache.as_ref()
+            && *cached_stamp == stamp
+            && prepared.dialect == dialect
+        {
+            return Some(prepared.clone());
         }
-        cache.as_ref().map(|(_, prepared)| prepared.clone())
+
+        // Clear the outdated entry first, in case the file cannot be read.
+        *cache = None;
+        let prepared = Arc::new(self.read_prepared().ok()?);
+        *cache = Some((stamp, prepared.clone()));
+        Some(prepared)
     }
 
     /// Sets the sampler up again if the serving workers have changed.
@@ -140,7 +146,7 @@ impl Kong {
 
     /// Adds the workers and their memory to a sample that already has its log entries.
     fn add_workers(&self, sample: &mut TrafficSample, mut tree: ProcessTree) {
-        // Look at the workers again, so that the writer of every entry is among them.
+        // List the workers again: one that started a moment ago may have written a log entry.
         let has_entries = sample.errors.len() + sample.crashes.len() + sample.logged.len() > 0;
         if has_entries && let Some(latest) = ProcessTree::of(self.prefix()) {
             tree = latest;

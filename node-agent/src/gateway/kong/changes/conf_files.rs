@@ -35,7 +35,8 @@ impl Kong {
         Ok((conf, edited))
     }
 
-    /// Applies the change to the current kong.conf.
+    /// Applies the change to the current kong.conf. Reads the file again and retries if another
+    /// program has written it in between.
     pub(super) fn write_conf(&self, change: &ConfChange) -> Result<(), Failure> {
         for attempt in 1.. {
             let (conf, edited) = self.read_and_edit_conf(change)?;
@@ -55,12 +56,14 @@ impl Kong {
         Ok(())
     }
 
+    /// Saves what a rollback needs: the plugin names that the edit adds and removes, a backup of
+    /// kong.conf, and a copy of the output of the last `kong prepare`.
     fn record_pending_edit(&self, conf: &ConfFile, edited: &[u8]) -> Result<(), Failure> {
-        let old = BTreeSet::from_iter(self.parse_plugin_names(&conf.text)?);
-        let new = BTreeSet::from_iter(self.parse_plugin_names(edited)?);
+        let old_names = BTreeSet::from_iter(self.parse_plugin_names(&conf.text)?);
+        let new_names = BTreeSet::from_iter(self.parse_plugin_names(edited)?);
         let pending = PendingEdit {
-            added: new.difference(&old).cloned().collect(),
-            removed: old.difference(&new).cloned().collect(),
+            added: new_names.difference(&old_names).cloned().collect(),
+            removed: old_names.difference(&new_names).cloned().collect(),
             master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
         };
 
@@ -75,6 +78,7 @@ impl Kong {
             .record_intent(pending, backup, prepared.as_deref())
     }
 
+    /// The file to which `kong prepare` writes the effective settings: `.kong_env` in the prefix.
     pub(super) fn prepared_path(&self) -> PathBuf {
         KongEnv::path(self.prefix(), &self.dialect())
     }

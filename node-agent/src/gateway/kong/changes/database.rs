@@ -1,8 +1,9 @@
-//! Carries a reload through an outage of Kong's database.
+//! Detects an outage of Kong's database, and retries a reload that the outage has made fail.
 //!
-//! A reload that fails during an outage says nothing about the release, and its rollback would need
-//! the database too. So the agent waits, and then proves or reloads again. The leader ends the wait
-//! at its deadline, by taking the change back.
+//! A reload that fails during an outage does not show that the new release is faulty, and a
+//! rollback would need the database too. So the agent waits for the database. It then checks
+//! whether Kong already runs the change, and otherwise reloads again. The wait has no time limit
+//! here: the control plane's leader cancels the change at its deadline.
 
 use std::time::Duration;
 
@@ -19,12 +20,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The release itself may have cut the workers off from the database. So `kong reload`, which has a
 /// connection of its own, is tried at this interval even during an outage.
 const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// If this many reloads lose a database that answered before each of them, the release is the
-/// cause.
+/// After this many reloads during which Kong lost its database, the agent blames the release.
 const MAX_RELOADS: usize = 3;
 
 impl Kong {
-    /// Asks Kong whether it lacks its database. If Kong does not answer, that counts as no outage.
+    /// Asks Kong whether it reaches its database, and updates `self.database_outage` with the
+    /// answer. If Kong does not answer, that counts as no outage.
     pub(crate) async fn find_outage(&self) -> Option<Failure> {
         if let Some(outage) = self.find_outage_at_start().await {
             return Some(outage);
@@ -39,8 +40,8 @@ impl Kong {
         None
     }
 
-    /// The outage that keeps new workers from starting. They wait for their database without a time
-    /// limit, and answer nothing.
+    /// While workers are starting, connects to the database directly to see whether it hangs. Kong
+    /// cannot be asked then: starting workers wait for the database, and answer nothing.
     pub(super) async fn find_outage_at_start(&self) -> Option<Failure> {
         if self.running_processes().ok()?.starting == 0 {
             return None;
@@ -49,7 +50,7 @@ impl Kong {
     }
 
     fn any_api(&self) -> Option<AdminApi> {
-        let prepared = self.prepared_for_samples()?;
+        let prepared = self.read_prepared_cached()?;
         self.status_api(&prepared)
             .or_else(|| self.admin_api(&prepared))
     }
@@ -62,7 +63,7 @@ impl Kong {
 
     /// Records an outage, if there is one. Does not wait for workers that crash or hang.
     pub(crate) async fn look_for_outage(&self) {
-        if let Some(prepared) = self.prepared_for_samples() {
+        if let Some(prepared) = self.read_prepared_cached() {
             self.unless_unresponsive(&prepared, self.find_outage())
                 .await;
         }
@@ -74,14 +75,11 @@ impl Kong {
         wanted: &WantedPlugins,
         reload: impl Fn() -> F,
     ) -> Result<(), ReloadFailure> {
-        // `Sent` means that the master got the signal, so that Kong may run the change.
+        // How many tries have signalled Kong's master. After the first, Kong may run the change.
         let mut signals_sent = 0;
         loop {
             let started_at = Instant::now();
-            let outcome = reload().await;
-            // Each try forgets the log before it, so only workers of the latest one can be proven.
-            let may_be_loaded = matches!(outcome, Err(ReloadFailure::Sent(_)));
-            match outcome {
+            match reload().await {
                 Ok(()) => return Ok(()),
                 Err(ReloadFailure::Sent(failure)) => {
                     signals_sent += 1;
@@ -94,19 +92,23 @@ impl Kong {
                         return Err(ReloadFailure::Sent(blame_release(failure)));
                     }
                     tracing::info!(%failure, "the reload waits for the database");
+                    self.wait_for_database().await;
+                    // The workers of this try may have finished starting in the meantime.
+                    if self.prove_current_state(wanted).await.is_ok() {
+                        return Ok(());
+                    }
                 }
                 // Kong is unchanged, so the caller can wait without a rollback.
                 Err(not_sent) if signals_sent == 0 => return Err(not_sent),
-                // The outage goes on.
+                // The outage continues. The workers of an earlier try cannot be verified any more,
+                // because each try discards the log position of the previous one.
                 Err(ReloadFailure::NotSent(failure))
-                    if failure.code == Code::DATABASE_UNREACHABLE => {}
+                    if failure.code == Code::DATABASE_UNREACHABLE =>
+                {
+                    self.wait_for_database().await;
+                }
                 // An earlier try sent a signal, so the caller must roll back.
                 Err(ReloadFailure::NotSent(failure)) => return Err(ReloadFailure::Sent(failure)),
-            }
-
-            self.wait_for_database().await;
-            if may_be_loaded && self.prove_current_state(wanted).await.is_ok() {
-                return Ok(());
             }
         }
     }

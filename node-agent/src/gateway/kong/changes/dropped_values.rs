@@ -23,9 +23,10 @@ use crate::gateway::{Intent, WantedPlugins};
 
 /// A report names at most this many values.
 const MAX_NAMED: usize = 10;
-/// A value may be a whole certificate or script.
+/// A report shortens each value to this length, because it may be a whole certificate or script.
 const SHOWN_CHARS: usize = 80;
-/// A rescue ends harm to clients, so it waits only this long for information that it does not need.
+/// The time limit for optional requests in a *rescue*: an urgent return to the previous release,
+/// which may end harm to clients.
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The values that one plugin loses.
@@ -48,7 +49,7 @@ impl Kong {
 
     /// Lists the values that each changed plugin loses. Call it before the reload, while Kong still
     /// shows them.
-    pub(super) async fn find_dropped(
+    pub(super) async fn find_dropped_values(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
@@ -74,12 +75,13 @@ impl Kong {
             }
             let listing = tokio::time::timeout(
                 self.optional_request_timeout(intent.purpose),
-                self.list_dropped(plugin, &old_schema, &new_schema),
+                self.record_and_summarize_losses(plugin, &old_schema, &new_schema),
             );
             let Summary { first, count } = match listing.await {
                 Ok(Ok(summary)) if summary.count == 0 => continue,
                 Ok(Ok(summary)) => summary,
-                // Kong did not answer, so values may be dropped that cannot be named.
+                // Kong did not answer. A report with a count of 0 says that unknown values may be
+                // dropped.
                 _ => Summary::default(),
             };
             reports.push(DroppedValues {
@@ -109,7 +111,7 @@ impl Kong {
         self.config.state_dir.join(format!("hidden-{plugin}.json"))
     }
 
-    /// The fields whose values changes of the plugin's release have dropped.
+    /// Reads which fields earlier changes of the plugin have hidden, by the id of the entity.
     pub(super) fn hidden_fields(&self, plugin: &PluginName) -> HiddenFields {
         read_json(&self.hidden_path(plugin)).unwrap_or_default()
     }
@@ -121,8 +123,36 @@ impl Kong {
         }
     }
 
+    /// Saves which fields each entity in `bodies` loses, in addition to those that it lost in
+    /// earlier changes. Returns each new loss with the body of its entity.
+    fn record_hidden_fields<'a>(
+        &self,
+        plugin: &PluginName,
+        bodies: &'a [Value],
+        old_schema: &Schema,
+        new_schema: &Schema,
+    ) -> Vec<(&'a Value, Loss)> {
+        // Build the record anew, so that it forgets deleted entities.
+        let mut hidden_before = self.hidden_fields(plugin);
+        let mut hidden = HiddenFields::new();
+        let mut all_losses = Vec::new();
+        for body in bodies {
+            let Some(config) = body["config"].as_object() else {
+                continue;
+            };
+            let entity_losses = find_losses(old_schema, new_schema, config);
+            let id = body["id"].as_str().unwrap_or_default();
+            let mut paths = hidden_before.remove(id).unwrap_or_default();
+            paths.extend(entity_losses.iter().map(|loss| loss.path.clone()));
+            hidden.insert(id.to_owned(), paths);
+            all_losses.extend(entity_losses.into_iter().map(|loss| (body, loss)));
+        }
+        self.save_hidden_fields(plugin, &hidden);
+        all_losses
+    }
+
     /// Finds the dropped values in the plugin's entities, and adds them to its hidden fields.
-    async fn list_dropped(
+    async fn record_and_summarize_losses(
         &self,
         plugin: &PluginName,
         old_schema: &Schema,
@@ -139,24 +169,10 @@ impl Kong {
             .filter_map(|entity| serde_json::from_str(&entity.body).ok())
             .collect();
 
-        // Build the record anew, so that it forgets deleted entities.
-        let mut hidden_before = self.hidden_fields(plugin);
-        let mut hidden = HiddenFields::new();
-        let mut all_losses = Vec::new();
-        for body in &bodies {
-            let Some(config) = body["config"].as_object() else {
-                continue;
-            };
-            let entity_losses = find_losses(old_schema, new_schema, config);
-            let id = body["id"].as_str().unwrap_or_default();
-            let mut paths = hidden_before.remove(id).unwrap_or_default();
-            paths.extend(entity_losses.iter().map(|loss| loss.path.clone()));
-            hidden.insert(id.to_owned(), paths);
-            all_losses.extend(entity_losses.into_iter().map(|loss| (body, loss)));
-        }
-        self.save_hidden_fields(plugin, &hidden);
+        let mut all_losses = self.record_hidden_fields(plugin, &bodies, old_schema, new_schema);
 
-        // The control plane reports for its data planes, because it knows the names of routes.
+        // A data plane has no Admin API to look up the names of routes. It reports nothing, and the
+        // agent on Kong's control plane reports the same entities.
         let Some(api) = api else {
             return Ok(Summary::default());
         };

@@ -5,6 +5,9 @@
 //! 3. Edit kong.conf, and prepare the prefix from it.
 //! 4. Reload Kong, and prove that it runs the wanted plugins.
 //!
+//! To *prepare* means to render kong.conf into the files that nginx reads, as `kong prepare` does.
+//! To *prove* means to verify that Kong's workers run the given releases (`prove.rs`).
+//!
 //! If a step fails before Kong gets the signal to reload, restoring the files is enough. After the
 //! signal, Kong may run the change, so the rollback reloads and proves too.
 //!
@@ -99,8 +102,8 @@ impl Kong {
         progress(StepWord::Configuring);
         self.start_servers(wanted).await.map_err(Refused)?;
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds
-        // the plugin's tables. A rescue skips this: its release has run on this database, and the
-        // open migrations of other plugins must not hold it up.
+        // the plugin's tables. A rescue (an urgent return to an earlier release) skips this: that
+        // release has run on this database, and open migrations of other plugins must not delay it.
         if purpose != Purpose::Rescue {
             self.migrate(wanted, before, &plan.edited, &plan.cli, &plan.environment)
                 .await
@@ -112,7 +115,8 @@ impl Kong {
         if self.prove_current_state(wanted).await.is_ok() {
             return Ok(());
         }
-        // Preparing may take seconds, in which another configuration may have been posted.
+        // Repeat this check: during the seconds of preparing, a Kong without a database may have
+        // received another configuration through `POST /config`.
         if let Err(failure) = self
             .check_posted_config_allows(&plan.prepared, &plan.names, IfBroken::Wait)
             .await
@@ -146,7 +150,8 @@ impl Kong {
         let change = self.change_for(wanted);
         let (conf, edited) = self.read_and_edit_conf(&change).map_err(Refused)?;
 
-        // The node must allow the edit.
+        // Refuse if the disk is full, a needed restart is impossible, or variables override the
+        // edit.
         self.check_disk_space(purpose).map_err(Refused)?;
         self.check_can_restart(&prepared, Some(&tree))
             .map_err(Refused)?;
@@ -159,7 +164,8 @@ impl Kong {
             .await
             .map_err(Waiting)?;
         let preconditions = async {
-            // A change may be the cure for workers that hang, so only a repair waits for them.
+            // If the workers hang, a change skips these checks, because its new release may fix the
+            // workers. A repair brings no new release, so it waits for their answers.
             let checks = self.check_reload_preconditions(&prepared, &tree, &names);
             if wanted == before {
                 checks.await
@@ -177,7 +183,7 @@ impl Kong {
             .await
             .map_err(Refused)?;
 
-        // Kong's commands must render what runs now, apart from the change.
+        // Find the `KONG_*` variables with which `kong prepare` keeps all other running settings.
         let cli = self.cli(Some(&tree)).map_err(Refused)?;
         let environment = self
             .infer_environment(&cli, &edited, &prepared, wanted, Some(tree.master))
@@ -283,7 +289,8 @@ impl Kong {
         }
 
         if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&plan.prepared) {
-            // The plugin was posted during the reload. A later configuration may lack it again.
+            // During the reload, Kong received a configuration that uses a removed plugin. Retry
+            // later, because the next configuration may not use the plugin.
             return Waiting(failure);
         }
         EnactError::RolledBack(failure)
@@ -305,8 +312,8 @@ impl Kong {
         let (_, edited) = self.read_and_edit_conf(&change)?;
         let names = self.parse_plugin_names(&edited)?;
 
-        // A posted configuration also survives a restart, so even the files must keep a plugin that
-        // it uses.
+        // A configuration from `POST /config` survives a restart. If it uses a plugin that the
+        // rollback removes, stop before kong.conf is edited.
         if tree.is_some()
             && let Err(failure) = self
                 .check_posted_config_allows(&prepared, &names, IfBroken::Reload)
@@ -327,20 +334,16 @@ impl Kong {
         self.prepare(&cli, &environment).await?;
         self.start_servers(before).await?;
 
+        // Kong is down after a restart by the agent: the new configuration did not start, or the
+        // agent ended during the restart.
         if tree.is_none() && (self.must_restart() || self.state_file.snapshot().stopped_by_us()) {
-            // The new configuration did not start, or the agent ended before it could. Start Kong
-            // with the former one.
-            progress(StepWord::Reloading);
-            let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
-            let mut baseline = ReloadBaseline::down(log);
-            self.state_file.record_restart()?;
-            self.restart(&cli, &prepared, &environment).await?;
-            progress(StepWord::Proving);
-            return self.prove_reload(before, &mut baseline).await;
+            return self
+                .start_and_prove(before, &cli, &prepared, &environment, progress)
+                .await;
         }
 
         let tree = self.running_processes()?;
-        // Check first: a HUP that Kong rejects would do harm once more.
+        // A rejected reload leaves Kong in a worse state, so check first that Kong will accept it.
         self.check_posted_config_allows(&prepared, &names, IfBroken::Reload)
             .await?;
         self.check_if_responsive(
@@ -354,8 +357,26 @@ impl Kong {
             .map_err(ReloadFailure::into_failure)
     }
 
-    /// Restores the files after a failure without a HUP, so that any later reload loads the
-    /// configuration that runs.
+    /// Starts a Kong that is down, and verifies that it runs `plugins`.
+    async fn start_and_prove(
+        &self,
+        plugins: &WantedPlugins,
+        cli: &Cli,
+        prepared: &KongEnv,
+        environment: &Environment,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure> {
+        progress(StepWord::Reloading);
+        let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
+        let mut baseline = ReloadBaseline::down(log);
+        self.state_file.record_restart()?;
+        self.restart(cli, prepared, environment).await?;
+        progress(StepWord::Proving);
+        self.prove_reload(plugins, &mut baseline).await
+    }
+
+    /// Restores the files after a failure that came before the reload signal. They then match the
+    /// running Kong again, so a later reload changes nothing.
     async fn restore_files(&self, plan: &ChangePlan<'_>) {
         let restored = match self
             .write_conf_and_declarative_file(&self.rollback_change(plan.before), plan.before)

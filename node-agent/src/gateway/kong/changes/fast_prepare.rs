@@ -1,9 +1,10 @@
-//! Points Kong's prepared files at another link directory, which is much faster than
-//! `kong prepare`.
+//! A fast replacement for `kong prepare`, for a change that only switches to another link
+//! directory.
 //!
-//! Most upgrades change nothing else. The agent first checks that Kong renders the same files from
-//! kong.conf. Replacing the directory's name then gives the same result as the command. If in
-//! doubt, the agent runs the command.
+//! A *link directory* (`gen/N`) holds links to the releases that Kong loads, and each change gets a
+//! new one. The *prepared files* are those that `kong prepare` renders from kong.conf into Kong's
+//! prefix. In most upgrades, the directory's path is all that changes in these files, so the agent
+//! replaces that text itself. If in doubt, `enact.rs` runs the command instead.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::{self, Write as _};
@@ -46,18 +47,19 @@ impl Kong {
 
         let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
         let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
+
+        // The prepared files must come from the current kong.conf and the installed Kong.
         let is_prefix_up_to_date = self.state_file.snapshot().pending.is_none()
             && conf.modified.max(self.installed_at()) <= prepared.modified
             && conf.conf.plugins().ok()? == prepared.plugins().ok()?
             && conf.conf.nginx().is_subset(&prepared.conf.nginx())
             && prepared.has_same_files(self.prefix());
-        // Kong encrypts the values from vaults with the hash of `.kong_env`, which an edit would
+        if !changes_only_link_dir || !is_prefix_up_to_date {
+            return None;
+        }
+        // Kong encrypts values from vaults with the hash of `.kong_env`, which an edit would
         // change.
-        if !changes_only_link_dir
-            || !is_prefix_up_to_date
-            || prepared.has_vault_references()
-            || self.must_restart()
-        {
+        if prepared.has_vault_references() || self.must_restart() {
             return None;
         }
 
@@ -67,7 +69,8 @@ impl Kong {
             .then_some(PathReplacement { from, to })
     }
 
-    /// Points the prepared files at another link directory, and returns whether that worked.
+    /// Points the prepared files at another link directory. Returns true only if both the nginx
+    /// configuration and `.kong_env` name the new directory afterwards.
     pub(super) fn fast_prepare(&self, replacement: &PathReplacement) -> bool {
         self.edit_prepared(replacement)
             && kong_env::rendered_lua_path(self.prefix())

@@ -1,8 +1,12 @@
-//! Decides when the database migrations of plugins run: once before the first node loads a release.
-//! They are finished after the last node has loaded it.
+//! Decides when the database migrations of plugins run. They have two phases:
 //!
-//! Migrations run before kong.conf is edited. Every agent starts them, and Kong's lock makes sure
-//! that only one runs them (I5).
+//! - `kong migrations up` adds what a new release needs. Each agent runs it before it edits
+//!   kong.conf. Kong's lock makes sure that only one of them changes the database (invariant I5 in
+//!   ARCHITECTURE.md).
+//! - `kong migrations finish` deletes what only earlier releases needed. The leader asks for it
+//!   after the last node has loaded the new release.
+//!
+//! Between the two, the flag `migrating` is set in the agent's state file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +35,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 pub(crate) struct MigrationFacts {
     /// The fully migrated release that each plugin had before its last change. A rollback to it
     /// does not ask the database.
-    former_releases: BTreeMap<PluginName, Digest>,
+    rollback_targets: BTreeMap<PluginName, Digest>,
     /// When and why the last `kong migrations finish` failed.
     finish_failure: Option<(Instant, Failure)>,
 }
@@ -47,6 +51,17 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
+        let plugins = self.choose_plugins_and_record_rollback_targets(wanted, before);
+        self.migrate_up(&plugins, conf, cli, environment).await
+    }
+
+    /// Returns the plugins that need `kong migrations up`: those that get another release, unless
+    /// they roll back to a fully migrated one. Records the releases that they leave.
+    fn choose_plugins_and_record_rollback_targets<'a>(
+        &self,
+        wanted: &'a WantedPlugins,
+        before: &WantedPlugins,
+    ) -> Vec<&'a PluginName> {
         // A release is fully migrated only while no `kong migrations finish` is outstanding.
         let is_finished = !self.state_file.snapshot().migrating;
         let mut planned = Vec::new();
@@ -56,16 +71,16 @@ impl Kong {
                 continue;
             }
 
-            let former_releases = &mut self.migration_facts.lock().former_releases;
-            let is_rollback = former_releases.remove(plugin) == Some(release.digest);
+            let rollback_targets = &mut self.migration_facts.lock().rollback_targets;
+            let is_rollback = rollback_targets.remove(plugin) == Some(release.digest);
             if !is_rollback {
                 planned.push(plugin);
             }
             if is_finished && let Some(digest) = running {
-                former_releases.insert(plugin.clone(), digest);
+                rollback_targets.insert(plugin.clone(), digest);
             }
         }
-        self.migrate_up(&planned, conf, cli, environment).await
+        planned
     }
 
     /// Runs `kong migrations up` for those of `plugins` that have migrations.
@@ -83,7 +98,8 @@ impl Kong {
         migrations.up(|| self.state_file.set_migrating(true)).await
     }
 
-    /// Finishes the migrations of the proven releases: deletes what only earlier releases needed.
+    /// Runs `kong migrations finish` for the releases that Kong is verified to run. Does nothing
+    /// during an edit of kong.conf, or shortly after a failed attempt.
     pub(super) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
         let state = self.state_file.snapshot();
         let failed_recently = self
@@ -100,8 +116,10 @@ impl Kong {
         };
 
         let result = self.finish(&proof.wanted).await;
-        self.migration_facts.lock().finish_failure =
-            result.clone().err().map(|reason| (Instant::now(), reason));
+        self.migration_facts.lock().finish_failure = match &result {
+            Ok(_) => None,
+            Err(failure) => Some((Instant::now(), failure.clone())),
+        };
         let is_finished = result?;
         if is_finished {
             self.state_file.set_migrating(false)
@@ -116,7 +134,8 @@ impl Kong {
         let prepared = self.read_prepared()?;
         let tree = self.running_processes()?;
         if conf.conf.link_dir(&self.managed_path) != proven.link_dir {
-            // Others have edited the file, and Kong's command would find other releases.
+            // Another program has edited kong.conf, so the command would migrate other releases
+            // than the running ones.
             return Ok(false);
         }
 
@@ -131,7 +150,7 @@ impl Kong {
         }
     }
 
-    /// Whether the second part of migrations is still to be tried.
+    /// Whether `kong migrations finish` is outstanding, and has not failed on this node.
     pub fn has_migrations_to_finish(&self) -> bool {
         self.state_file.snapshot().migrating && self.migration_facts.lock().finish_failure.is_none()
     }

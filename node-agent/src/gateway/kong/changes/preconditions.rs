@@ -1,4 +1,8 @@
 //! Checks that run before a reload, because Kong would reject it or would ignore the edit.
+//!
+//! Throughout, `names` is the list of plugins that Kong would have after the reload, and `prepared`
+//! holds the settings from the last `kong prepare`. A plugin is *in use* if Kong has an *entity*
+//! for it: a stored configuration of that plugin.
 
 use std::collections::BTreeSet;
 
@@ -91,7 +95,7 @@ impl Kong {
         };
         let root = match api.root().await {
             Ok(root) => root,
-            // A broken Admin API cannot answer, and this rollback may be what repairs it.
+            // Allow the reload without the check, because it may repair the Admin API.
             Err(failure)
                 if matches!(
                     failure.code,
@@ -100,7 +104,7 @@ impl Kong {
             {
                 return Ok(());
             }
-            // `kong reload` finds out whether only the workers lack the database.
+            // Allow the reload here too. `kong reload` tests the database with its own connection.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => return Ok(()),
             Err(failure) => return Err(failure),
         };
@@ -131,7 +135,8 @@ impl Kong {
         let mut missing = root.enabled.clone();
         missing.retain(|name| {
             let is_bundled = lists_bundled && prepared.dialect.bundles(name);
-            // A plugin that the pending edit has removed only seems to load without being listed.
+            // Kong may load a plugin that its list does not name. Do not assume that for a plugin
+            // that the agent's unfinished edit has removed from the list.
             let loads_implicitly =
                 root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
             !(names.contains(name) || is_bundled || loads_implicitly)

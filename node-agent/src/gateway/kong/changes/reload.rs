@@ -4,6 +4,10 @@
 //! The agent first replaces the plugin servers and records a baseline. It then sends SIGHUP itself
 //! where that is safe, because `kong reload` renders everything again. `prove.rs` judges the
 //! result.
+//!
+//! The *prepared* configuration is the output of `kong prepare`. The *baseline* is the state of
+//! Kong before the signal, and the *proof* is the check afterwards that new workers run the wanted
+//! plugins. Plugin servers are the processes that run plugins written in Go.
 
 use std::sync::atomic::Ordering;
 
@@ -41,8 +45,8 @@ impl ReloadFailure {
 }
 
 impl Kong {
-    /// Sends the HUP, or restarts Kong, and proves the result. An exit of the server of one of the
-    /// `new_releases` fails the proof.
+    /// Reloads or restarts Kong, and proves the result. `new_releases` are the releases in Go that
+    /// this change adds: if one of their servers exits, the proof fails.
     pub(super) async fn reload(
         &self,
         wanted: &WantedPlugins,
@@ -102,23 +106,35 @@ impl Kong {
                 .await
                 .map_err(Sent)?;
         } else {
-            let tree = &baseline.tree;
-            // The release that goes away may be harming clients, which makes the reload urgent.
-            let may_end_harm = baseline.has_broken_workers || ends_a_release;
-            fault_point("kong.reload", "before").map_err(NotSent)?;
-            let is_signalled =
-                self.is_signal_enough(&prepared, tree, may_end_harm).await && tree.send_sighup();
-            if !is_signalled {
-                self.run_reload(cli, &prepared, environment, tree)
-                    .await
-                    .map_err(NotSent)?;
-            }
-            fault_point("kong.reload", "done").map_err(Sent)?;
+            // Broken workers, or the release that is being replaced, may be harming clients.
+            let is_urgent = baseline.has_broken_workers || ends_a_release;
+            self.signal_master(cli, &prepared, environment, &baseline.tree, is_urgent)
+                .await?;
         }
 
         // Kong may still reject the configuration, so only the proof decides.
         progress(StepWord::Proving);
         self.prove_reload(wanted, &mut baseline).await.map_err(Sent)
+    }
+
+    /// Sends SIGHUP to Kong's master: directly if that is enough, and otherwise with `kong reload`.
+    async fn signal_master(
+        &self,
+        cli: &Cli,
+        prepared: &KongEnv,
+        environment: &Environment,
+        tree: &ProcessTree,
+        is_urgent: bool,
+    ) -> Result<(), ReloadFailure> {
+        fault_point("kong.reload", "before").map_err(NotSent)?;
+        let is_signalled =
+            self.is_signal_enough(prepared, tree, is_urgent).await && tree.send_sighup();
+        if !is_signalled {
+            self.run_reload(cli, prepared, environment, tree)
+                .await
+                .map_err(NotSent)?;
+        }
+        fault_point("kong.reload", "done").map_err(Sent)
     }
 
     /// Captures Kong's state before the signal, and records the reload on disk with the ends of the
@@ -210,7 +226,8 @@ impl Kong {
             return Failure::new(Code::KONG_DOWN, output.failure_reason());
         }
 
-        // Kong says the same of a master that it cannot find or may not signal.
+        // The master runs. Kong also reports "nginx not running" if it cannot find the master, or
+        // may not signal it.
         let message = format!(
             "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
             self.prefix().join("pids/nginx.pid").display(),
@@ -220,17 +237,17 @@ impl Kong {
         Failure::new(Code::RELOAD_FAILED, message)
     }
 
-    /// Whether a HUP after `kong prepare` does all that `kong reload` does.
+    /// Whether the agent may send SIGHUP itself, instead of running `kong reload`.
     ///
-    /// That command also checks the pid file and the database. A reload that `may_end_harm` to
-    /// clients waits for neither check, unless the database is known to be down.
+    /// That command also checks the pid file and the database, so the agent makes the same checks.
+    /// An urgent reload skips both, unless the database is already known to be down.
     async fn is_signal_enough(
         &self,
         prepared: &KongEnv,
         tree: &ProcessTree,
-        may_end_harm: bool,
+        is_urgent: bool,
     ) -> bool {
-        if !may_end_harm
+        if !is_urgent
             && process::pid_file(self.prefix()).is_none_or(|(_, pid)| pid != tree.master.pid)
         {
             return false;
@@ -245,7 +262,7 @@ impl Kong {
             .or_else(|| self.status_api(prepared))
         {
             Some(_) if self.database_outage.ongoing().is_some() => false,
-            Some(api) => may_end_harm || api.check_database().await.is_ok(),
+            Some(api) => is_urgent || api.check_database().await.is_ok(),
             None => false,
         }
     }

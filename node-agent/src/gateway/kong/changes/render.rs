@@ -1,4 +1,4 @@
-//! Makes sure that Kong's commands render what runs, apart from the planned change.
+//! Makes sure that a change of plugins does not change Kong's other settings by accident.
 //!
 //! `kong prepare` *renders* all of Kong's settings and nginx's files anew, from kong.conf, `KONG_*`
 //! variables and an nginx template. If the agent ran it with other variables or another template
@@ -52,8 +52,8 @@ impl Kong {
         cli: &Cli,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        // The check passed before the pending edit. An interrupted `prepare` may have left
-        // incomplete files since.
+        // Skip the check when resuming an interrupted edit. It passed before that edit began, and
+        // an interrupted `kong prepare` may have left incomplete files to compare with.
         let pending_edit = self.state_file.snapshot().pending;
         if pending_edit.is_some_and(|edit| edit.master == Some(tree.master)) {
             return Ok(());
@@ -65,8 +65,9 @@ impl Kong {
             .check(self.prefix(), cli.template_path(), advice)
     }
 
-    /// Checks that a repair of kong.conf keeps the template. Renders the prepared settings, because
-    /// those in the file may differ on purpose.
+    /// Checks for `kctl doctor --fix` that a reload would use the same nginx template as the
+    /// running Kong. It renders the settings of the last `kong prepare`, because those in kong.conf
+    /// may differ on purpose. Passes if there is nothing to compare with.
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
@@ -125,7 +126,8 @@ impl Kong {
         .ok()
     }
 
-    /// The environment in which rendering `text` changes only settings that kctl manages.
+    /// Finds the `KONG_*` variables to run `kong prepare` with, so that rendering the kong.conf
+    /// `text` changes only the settings that kctl manages.
     pub(super) async fn infer_environment(
         &self,
         cli: &Cli,
@@ -192,18 +194,30 @@ impl Kong {
                 .map(|setting| setting.key),
         );
 
-        // The user's lines that plugins need, which Kong may not have loaded yet.
-        let user_settings = conf.users_nginx();
-        let running_settings = prepared.conf.nginx();
-        for needed in wanted.listed.values().flat_map(|release| &release.nginx) {
-            let keeps_running_values = running_settings
-                .iter()
-                .filter(|setting| setting.key == needed.key)
-                .all(|setting| user_settings.contains(setting));
-            if user_settings.contains(needed) && keeps_running_values {
-                keys.insert(needed.key.clone());
-            }
-        }
+        keys.extend(needed_keys_set_by_user(&conf, wanted, prepared));
         Ok(keys)
     }
+}
+
+/// The keys of nginx settings that a wanted plugin needs, and that the user has already written
+/// into `conf`. Kong may not have loaded these lines yet. A key is left out if loading the user's
+/// lines would remove one of its running values.
+fn needed_keys_set_by_user(
+    conf: &NodeConf,
+    wanted: &WantedPlugins,
+    prepared: &KongEnv,
+) -> BTreeSet<String> {
+    let user_settings = conf.users_nginx();
+    let running_settings = prepared.conf.nginx();
+    let mut keys = BTreeSet::new();
+    for needed in wanted.listed.values().flat_map(|release| &release.nginx) {
+        let keeps_running_values = running_settings
+            .iter()
+            .filter(|setting| setting.key == needed.key)
+            .all(|setting| user_settings.contains(setting));
+        if user_settings.contains(needed) && keeps_running_values {
+            keys.insert(needed.key.clone());
+        }
+    }
+    keys
 }

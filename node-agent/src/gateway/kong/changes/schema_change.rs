@@ -76,8 +76,8 @@ impl Kong {
             .proof
             .and_then(|proof| schema_in(&proof.wanted));
 
-        // A hidden field has a value in the database that the running release cannot show. It is no
-        // longer hidden once that release has the field again.
+        // A *hidden* field has a value in the database, which Kong does not show because the
+        // running release lacks the field. Leave out recorded fields that the release has again.
         if let Some(running_schema) = &running_schema {
             configs.hidden = self.hidden_fields(plugin);
             for paths in configs.hidden.values_mut() {
@@ -108,23 +108,23 @@ impl Kong {
         }
     }
 
-    fn own_entries_path(&self) -> PathBuf {
+    fn managed_entries_path(&self) -> PathBuf {
         self.config.state_dir.join("declared.json")
     }
 
     /// The ids of the entries that kctl has written into the declarative file. It changes no
     /// others.
-    fn own_entries(&self) -> BTreeSet<String> {
-        durable::read_json(&self.own_entries_path()).unwrap_or_default()
+    fn managed_entries(&self) -> BTreeSet<String> {
+        durable::read_json(&self.managed_entries_path()).unwrap_or_default()
     }
 
-    /// Updates [`Self::own_entries`] with the ids that an edit writes and deletes.
-    pub(crate) fn record_own_entries(
+    /// Updates [`Self::managed_entries`] with the ids that an edit writes and deletes.
+    pub(crate) fn record_managed_entries(
         &self,
         written: impl Iterator<Item = String>,
         deleted: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let recorded_ids = self.own_entries();
+        let recorded_ids = self.managed_entries();
         let ids: BTreeSet<String> = recorded_ids
             .difference(deleted)
             .cloned()
@@ -133,7 +133,7 @@ impl Kong {
         if ids == recorded_ids {
             return Ok(());
         }
-        let path = self.own_entries_path();
+        let path = self.managed_entries_path();
         durable::replace(
             "declarative",
             &path,
@@ -148,8 +148,8 @@ impl Kong {
     }
 
     /// The path and the text of the declarative file, if kctl has entries there.
-    fn read_own_file(&self) -> Option<(PathBuf, String)> {
-        if self.own_entries().is_empty() {
+    fn read_file_with_managed_entries(&self) -> Option<(PathBuf, String)> {
+        if self.managed_entries().is_empty() {
             return None;
         }
         let path = self.declarative_file_path(&self.read_prepared().ok()?)?;
@@ -157,22 +157,23 @@ impl Kong {
         Some((path, text))
     }
 
-    /// Whether the declarative file has values that wait for a release with their fields.
+    /// Whether the declarative file keeps removed values under [`WHOLE_CONFIG_KEY`].
     pub(super) fn has_kept_values(&self) -> bool {
-        self.read_own_file()
+        self.read_file_with_managed_entries()
             .is_some_and(|(_, text)| text.contains(WHOLE_CONFIG_KEY))
     }
 
-    /// The declarative file with the text that it needs for `wanted`; `None` if it fits.
+    /// Returns the declarative file and its text fitted to the releases of `wanted`, or `None` if
+    /// there is nothing to edit. Writes nothing to the file.
     pub(super) fn fit_declarative_file(
         &self,
         wanted: &WantedPlugins,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
-        let Some((path, text)) = self.read_own_file() else {
+        let Some((path, text)) = self.read_file_with_managed_entries() else {
             return Ok(None);
         };
-        // Kong itself judges a file that cannot be edited.
-        let Ok(fitted) = refit(&text, &self.own_entries(), &self.schemas().of(wanted)) else {
+        // If kctl cannot edit the file, leave it unchanged. Kong then accepts or rejects it.
+        let Ok(fitted) = refit(&text, &self.managed_entries(), &self.schemas().of(wanted)) else {
             return Ok(None);
         };
         if fitted == text {
@@ -200,9 +201,10 @@ impl Kong {
         };
         let staged = file.stage(&text)?;
 
-        // Kong must be able to start between the two writes. So a value leaves the file before
-        // kong.conf drops the release with its field, and returns only after kong.conf has it
-        // again.
+        // Kong must be able to start between the two writes, so the declarative file must never
+        // have a value that the release in kong.conf lacks a field for. Restore values after
+        // writing kong.conf, and remove values before it. Fewer markers mean that values are
+        // restored.
         let restores_values =
             text.matches(WHOLE_CONFIG_KEY).count() < file.text.matches(WHOLE_CONFIG_KEY).count();
         if restores_values {

@@ -1,5 +1,6 @@
-//! Gathers what a preflight needs from this node, and runs it. `scratch/preflight.rs` has the
-//! checks.
+//! Gathers the inputs of a *preflight* from this node, and runs it. A preflight tests a list of
+//! plugins in a *scratch* (temporary) prefix, before the running Kong gets the list.
+//! `scratch/preflight.rs` has the checks themselves.
 //!
 //! The work has three layers, each of which calls the next:
 //!
@@ -30,9 +31,10 @@ use crate::gateway::{ConfigChecks, Preflight, WantedPlugins};
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
     ///
-    /// Before the test, configurations lose the values that the new release may drop. That takes
-    /// the releases' schemas, which only a started Kong can tell. So the test may have to run
-    /// twice.
+    /// The test uses copies of the configurations, without the values that the new release has no
+    /// field for and is allowed to drop. Finding these values needs the releases' schemas, which
+    /// only a started Kong can provide. So if the first result may be due to a missing schema, this
+    /// starts a scratch Kong to learn the schema, and tests again.
     pub(super) async fn run_preflight(
         &self,
         wanted: &WantedPlugins,
@@ -188,8 +190,9 @@ impl Kong {
         let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
-        // Fitting removes the values that the new release has no field for. That would hide that
-        // the release rejects a value which it may not drop.
+        // Normally, test the declarative file without the values that the new release has no field
+        // for. But if one of these values must not be dropped, test the unchanged file, so that
+        // Kong rejects it.
         let new_declarative_text = if existing_configs
             .iter()
             .any(|configs| configs.has_unknown_fields)
@@ -209,7 +212,8 @@ impl Kong {
 
         match runner.test_change(&edited, &conf.text).await {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
-            // Unless Kong confirms an outage, the message is about a database of the plugin's own.
+            // If the running Kong reaches its database, the error is about another database that
+            // the plugin uses. That is a failure of the release, not an outage.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
                 Err(self.find_outage().await.unwrap_or(Failure {
                     code: Code::PREFLIGHT_FAILED,

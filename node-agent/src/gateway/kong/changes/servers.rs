@@ -1,4 +1,5 @@
-//! Chooses, sets up and starts the plugin servers of releases in Go.
+//! Chooses, sets up and starts *plugin servers*: the processes that run plugins written in Go.
+//! Kong's workers call a server through its unix socket.
 //!
 //! Each server has a *home*: a directory with its socket and its records. A release may have
 //! several servers at once, because each reload gets a new one (`renew.rs`). The *clients* of a
@@ -81,7 +82,7 @@ impl Kong {
     /// control group.
     pub(crate) fn server_risks(&self, prepared: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
         let mut risks = Vec::new();
-        for server in own_servers(prepared) {
+        for server in prepared_servers(prepared) {
             risks.extend(renew::shared_server_warning(&server, tree));
             risks.extend(self.server_groups.lock().failure(&server));
         }
@@ -144,7 +145,8 @@ impl Kong {
         let clients = match &tree {
             // Kong is down, so every worker of its next start may use the server.
             None => Clients::Any,
-            // Workers may still use the socket of a home that others have deleted.
+            // A known server keeps its clients. That includes a server whose home another program
+            // has deleted, because workers may still use its socket.
             Some(_)
                 if server.home().exists() || self.configured_homes().contains(&server.home()) =>
             {
@@ -173,20 +175,23 @@ impl Kong {
         homes
     }
 
-    /// The releases whose servers are set up, and named in `conf` as this Kong needs it.
+    /// The releases whose servers are set up, and have the right settings in `conf` for this
+    /// version of Kong.
     pub(crate) fn servers_in(&self, conf: &NodeConf) -> BTreeSet<Digest> {
-        conf.as_conf()
-            .into_iter()
-            .flat_map(|conf| conf.own_servers().into_values())
-            .filter_map(|settings| {
-                let server = Server::of_query(&settings.query)?;
-                let is_usable = server.is_set_up()
-                    && server.matches_settings(&settings, self.dialect().version);
-                is_usable.then_some(server)
-            })
-            .filter(|server| server.home().starts_with(&self.config.lua_dir))
-            .map(|server| server.digest)
-            .collect()
+        let mut releases = BTreeSet::new();
+        let Some(conf) = conf.as_conf() else {
+            return releases;
+        };
+        for settings in conf.own_servers().into_values() {
+            if let Some(server) = Server::of_query(&settings.query)
+                && server.is_set_up()
+                && server.matches_settings(&settings, self.dialect().version)
+                && server.home().starts_with(&self.config.lua_dir)
+            {
+                releases.insert(server.digest);
+            }
+        }
+        releases
     }
 }
 
@@ -204,23 +209,26 @@ fn choose_server(default: Server, homes: &[PathBuf], tree: Option<&ProcessTree>)
 
 /// The homes of kctl's servers that `conf` names, whether they exist or not.
 fn homes_in(conf: &NodeConf) -> Vec<PathBuf> {
-    let own = conf
-        .as_conf()
-        .into_iter()
-        .flat_map(|conf| conf.own_servers().into_values());
-    own.filter_map(|settings| Server::home_in_query(&settings.query))
+    let Some(conf) = conf.as_conf() else {
+        return Vec::new();
+    };
+    conf.own_servers()
+        .into_values()
+        .filter_map(|settings| Server::home_in_query(&settings.query))
         .collect()
 }
 
-/// The servers of kctl's that the next reload gives its workers.
-fn own_servers(prepared: &KongEnv) -> Vec<Server> {
+/// kctl's servers that the last `kong prepare` has configured. The workers of the next reload use
+/// them.
+fn prepared_servers(prepared: &KongEnv) -> Vec<Server> {
     homes_in(&prepared.conf)
         .iter()
         .filter_map(|home| Server::load(home))
         .collect()
 }
 
-/// The keys outside kctl's own lines that change with its servers, if one of these files has any.
+/// The user's settings that kctl changes for its servers in any of these files: the list of server
+/// names, and the settings of each user's server that kctl has replaced.
 pub(super) fn shared_keys(files: [&NodeConf; 3]) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for conf in files.into_iter().filter_map(NodeConf::as_conf) {

@@ -1,10 +1,13 @@
-//! Reads plugin configurations for a comparison, and writes kctl's into the declarative file of a
-//! node without a database.
+//! Implements [`Configurations`]: reads Kong's plugin configurations, and on a node without a
+//! database *declares* kctl's configurations, which means writing them into Kong's declarative
+//! file.
 //!
-//! Loading the file replaces Kong's whole configuration. So every write (an apply, an undo, healing
-//! or a removal) first passes [`Kong::plan_declarative_edit`]: unless Kong's hash is that of the
-//! file, it compares the file with `GET /config`. The new text is then posted to Kong, and only
-//! then saved.
+//! Loading that file replaces Kong's whole configuration. So every write takes three steps:
+//!
+//! 1. [`Kong::plan_declarative_edit`] checks that loading the new text changes only the edited
+//!    entries.
+//! 2. The new text is posted to Kong.
+//! 3. The file is saved, if Kong has accepted the text.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,8 +87,11 @@ impl Kong {
             })
     }
 
-    /// Returns the file and its new text, after checking that only what `edit` names changes, in
-    /// the file and in Kong. Returns `None` if the text stays the same, unless `kong_differs`.
+    /// Returns the file and its edited text, after checking that loading this text changes only the
+    /// entries in `edit`. Returns `None` if there is nothing to load.
+    ///
+    /// `kong_differs` says that Kong runs other values than `edit` has. Then even an unchanged text
+    /// must be loaded.
     async fn plan_declarative_edit(
         &self,
         edit: &Edit,
@@ -101,8 +107,8 @@ impl Kong {
             return Ok(None);
         }
 
-        // Report a difference before a failed edit, because an edit also fails for a route that was
-        // only posted.
+        // Compare the file with Kong even if the edit failed. An edit fails if its route is in Kong
+        // but not in the file, and then the difference is the more helpful error.
         let text = edited.as_ref().unwrap_or(&file.text);
         file_drift::check_only_edit_takes_effect(
             edit,
@@ -166,11 +172,11 @@ impl Configurations for Kong {
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let _change_guard = self.change_lock.lock().await;
-        // A release may have changed since the comparison.
+        // Use the schemas of the running releases, which may have changed since `edit` was planned.
         let mut edit = edit.clone();
         edit.schemas
             .extend(self.schemas().of(&self.running_plugins()));
-        self.record_own_entries(
+        self.record_managed_entries(
             edit.put.iter().filter_map(|entry| entry.id.clone()),
             &edit.delete,
         )?;
@@ -178,7 +184,11 @@ impl Configurations for Kong {
         let Some((file, text)) = self.plan_declarative_edit(&edit, kong_differs).await? else {
             return Ok(BTreeMap::new());
         };
-        let staged = (text != file.text).then(|| file.stage(&text)).transpose()?;
+        let staged = if text == file.text {
+            None
+        } else {
+            Some(file.stage(&text)?)
+        };
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.
         let load_result = self.entities_api()?.load_declarative(&text).await;
@@ -186,8 +196,8 @@ impl Configurations for Kong {
             Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
             _ => failure,
         })?;
-        let is_ours = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
-        if let Some(id) = rejections.keys().find(|id| !is_ours(id)) {
+        let is_in_edit = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
+        if let Some(id) = rejections.keys().find(|id| !is_in_edit(id)) {
             let reason = format!(
                 "Kong rejects another plugin configuration in it {id}; \
                  run `kong config parse` on it"

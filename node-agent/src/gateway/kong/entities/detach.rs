@@ -44,6 +44,22 @@ struct Watch {
 }
 
 impl DetachWatches {
+    /// Records a scan that found entities of the plugin.
+    fn record_in_use(&self, plugin: &PluginName) {
+        self.update(plugin, |watch| watch.unused_since = None);
+    }
+
+    /// Records a scan that found no entity of the plugin. Returns the time since the first such
+    /// scan.
+    fn record_unused(&self, plugin: &PluginName) -> Duration {
+        self.update(plugin, |watch| {
+            watch
+                .unused_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+        })
+    }
+
     /// Changes the record of a plugin. Starts with an empty record if the last scan was too long
     /// ago.
     fn update<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
@@ -69,7 +85,8 @@ impl Kong {
     ) -> Result<Option<DeclarativePlugins>, Failure> {
         if let Some(file) = self.declarative_file_path(prepared) {
             if let Ok(place) = Place::resolve(&file) {
-                // Reading needs only Kong's rights. A later edit repeats this check.
+                // Record where the file's links lead. Ignore a refusal here: the file is only read,
+                // and with the rights of Kong's user. An edit repeats this check.
                 let _recorded = self.targets.accept(&file, &place);
             }
             return DeclarativePlugins::read(&file, &self.identity().rights).map(Some);
@@ -161,19 +178,13 @@ impl Kong {
                 return waiting_error(&format!("of {plugin} that was just written"));
             }
             self.record_data_planes().await?;
-            self.detach_watches
-                .update(plugin, |watch| watch.unused_since = None);
+            self.detach_watches.record_in_use(plugin);
             return Ok(Vec::new());
         }
 
         // The entities are gone. Give connected data planes time for the push before any of them
         // counts as late.
-        let unused_for = self.detach_watches.update(plugin, |watch| {
-            watch
-                .unused_since
-                .get_or_insert_with(Instant::now)
-                .elapsed()
-        });
+        let unused_for = self.detach_watches.record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
             return waiting_error(&format!("without {plugin}"));
         }

@@ -29,7 +29,8 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfBroken {
     Wait,
-    /// For a reload that repairs the Admin API. Until then, it accepts no configuration either.
+    /// Reload anyway, to repair the Admin API. While the API is broken, no new configuration can be
+    /// posted.
     Reload,
 }
 
@@ -129,8 +130,8 @@ impl Kong {
         }
     }
 
-    /// After a reload: checks that no dropped plugin was posted while the old workers still
-    /// accepted it.
+    /// Checks after a reload that the configuration uses no removed plugin. The old workers may
+    /// have accepted such a configuration during the reload.
     ///
     /// # Errors
     /// `IN_USE_NOT_ENABLED`, and those of the Admin API.
@@ -155,12 +156,14 @@ impl Kong {
         }
     }
 
-    /// Whether such a Kong is unready only because it has never had a configuration.
+    /// Whether Kong is unready only because it has never had a configuration. Also remembers a Kong
+    /// that is ready, so that all later calls return false.
     pub(crate) fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
+        let is_ready = readiness == Some(&Readiness::Ready);
         let was_ready = self
             .posted_cache
             .was_ready
-            .fetch_or(readiness == Some(&Readiness::Ready), Ordering::Relaxed);
+            .fetch_or(is_ready, Ordering::Relaxed);
         !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
     }
 

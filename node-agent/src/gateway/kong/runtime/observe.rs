@@ -97,26 +97,13 @@ impl Kong {
         let tree = ProcessTree::of(self.prefix());
         self.observe_processes(tree.as_ref(), &mut observation);
 
-        let mut must_infer_version = false;
-        match self.read_prepared() {
-            Ok(prepared) => {
-                self.observe_prepared(&prepared, &mut observation);
-                // A Kong that is down or stopped does not answer, and waiting would block the
-                // agent.
-                if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
-                    self.observe_running(&prepared, tree, &mut observation)
-                        .await;
-                    // Use an inferred version unless an Admin API has merely failed to tell it.
-                    must_infer_version =
-                        !observation.facts.has_admin_api || observation.loaded.is_some();
-                } else {
-                    self.database_outage.end();
-                }
-            }
-            Err(failure) => {
-                observation.trouble.get_or_insert(failure);
-            }
-        }
+        let has_observed_running = self
+            .observe_prepared_and_running(tree.as_ref(), &mut observation)
+            .await;
+        // If Kong has not reported its version, infer it. The exception is an Admin API whose
+        // failure has left the loaded plugins unknown too.
+        let has_admin_api_failed = observation.facts.has_admin_api && observation.loaded.is_none();
+        let must_infer_version = has_observed_running && !has_admin_api_failed;
 
         if tree.is_some()
             && let Some(names) = &observation.prepared_plugins
@@ -138,6 +125,31 @@ impl Kong {
         );
         self.observe_planes(&mut observation).await;
         observation
+    }
+
+    /// Observes the prepared configuration, and then the running Kong. Returns whether both were
+    /// there to observe.
+    async fn observe_prepared_and_running(
+        &self,
+        tree: Option<&ProcessTree>,
+        observation: &mut KongObservation,
+    ) -> bool {
+        let prepared = match self.read_prepared() {
+            Ok(prepared) => prepared,
+            Err(failure) => {
+                observation.trouble.get_or_insert(failure);
+                return false;
+            }
+        };
+        self.observe_prepared(&prepared, observation);
+
+        // A Kong that is down or stopped does not answer, and waiting would block the agent.
+        let Some(tree) = tree.filter(|tree| !tree.stopped) else {
+            self.database_outage.end();
+            return false;
+        };
+        self.observe_running(&prepared, tree, observation).await;
+        true
     }
 
     /// Records the installed Kong's dialect and libraries. Returns its version, if it is known.

@@ -24,8 +24,8 @@ use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
 use crate::gateway::{KongObservation, Preflight, WantedPlugins};
 
 const TICK: Duration = Duration::from_secs(1);
-/// The pause between two tests of the same files doubles from the first to the last. The agent does
-/// not watch all that matters: an upgrade may be half done, or a missing rock may arrive.
+/// The test is repeated even if no watched file changes, because an upgrade may be half done, or a
+/// missing rock may arrive. The pause doubles from `FIRST_PAUSE` up to `MAX_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(160);
 /// How often to run `kong version` although no known file changed; more often if Kong's tree is
@@ -41,19 +41,26 @@ struct Upgrade {
     on_disk: KongVersion,
 }
 
+/// A process of the running Kong at the previous observation.
+#[derive(Clone, Copy, Debug)]
+struct SeenProcess {
+    /// The oldest serving worker, or the master if there was none.
+    id: ProcessId,
+    /// The version that the process runs, if that is known.
+    version: Option<KongVersion>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct UpgradeWatch {
-    /// The oldest serving worker, or the master before its first worker, and the version that it
-    /// runs.
-    worker: Option<(ProcessId, Option<KongVersion>)>,
+    last_seen: Option<SeenProcess>,
     upgrade: Option<Upgrade>,
     /// The result of the last test of `upgrade`.
     verdict: Option<Result<(), Failure>>,
 }
 
 impl UpgradeWatch {
-    /// Names the cause if settings differ because another Kong renders them. The usual advice, a
-    /// reload, would be wrong.
+    /// Rewords the error that a reload would change other settings, if an upgrade of Kong is the
+    /// cause. The original message advises a reload, which would switch to the new version.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         if failure.code != Code::EFFECTIVE_CONFIG_DIFFERS {
             return failure;
@@ -103,7 +110,7 @@ impl fmt::Display for Upgrade {
 impl Upgrade {
     /// The warning after this verdict, or before the first one.
     fn warning(self, verdict: Option<&Result<(), Failure>>) -> Option<Failure> {
-        let (code, rest) = match verdict {
+        let (code, outlook) = match verdict {
             Some(Ok(())) => return None,
             // Both versions may still be the same.
             None if self.running.is_none() => return None,
@@ -127,7 +134,7 @@ impl Upgrade {
                 )
             }
         };
-        let warning = Failure::new(code, format!("{self}, and {rest}"));
+        let warning = Failure::new(code, format!("{self}, and {outlook}"));
         Some(warning.with_kong_on_disk(self.on_disk.to_string()))
     }
 }
@@ -181,21 +188,26 @@ impl Kong {
             .min_by_key(|worker| worker.started)
             .unwrap_or(tree.master);
         let reported_version = KongVersion::parse(&observation.facts.version).ok();
-        let running = reported_version.or_else(|| match state.worker {
+        let running = reported_version.or_else(|| match state.last_seen {
             // The same processes still run the same version.
-            Some((known, version)) if known == worker || known == tree.master => version,
+            Some(seen) if seen.id == worker || seen.id == tree.master => seen.version,
             // A master that started after the installation runs the installed version.
             _ if process::ticks_of(self.installed_at()) <= tree.master.started => Some(on_disk),
             _ => None,
         });
-        state.worker = Some((worker, running));
+        state.last_seen = Some(SeenProcess {
+            id: worker,
+            version: running,
+        });
         if reported_version.is_none() && must_infer_version {
             observation.facts.version = running.unwrap_or(on_disk).to_string();
         }
 
         let upgrade = (running != Some(on_disk)).then_some(Upgrade { running, on_disk });
-        // A verdict is about one version on the disk.
-        if state.upgrade.map(|known| known.on_disk) != upgrade.map(|now| now.on_disk) {
+        // Discard the verdict if the disk now has another version than the tested one.
+        let previous_target = state.upgrade.map(|upgrade| upgrade.on_disk);
+        let target = upgrade.map(|upgrade| upgrade.on_disk);
+        if previous_target != target {
             state.verdict = None;
         }
         state.upgrade = upgrade;

@@ -21,8 +21,8 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessId;
 use crate::gateway::{Pace, TrafficSample};
 
-/// `/status` costs Kong a connection to its database. An idle node is asked only to learn what is
-/// in flight without traffic.
+/// Time between two readings outside a change, which only serve to learn the idle level. It is long
+/// because each reading costs Kong a connection to its database.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two requests for `/metrics`. Prometheus usually scrapes as often.
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
@@ -31,13 +31,14 @@ const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
 /// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
 const METRICS_PAUSE_FACTOR: u32 = 10;
 /// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
-const NOISE: u64 = 1;
+const REQUEST_COUNT_TOLERANCE: u64 = 1;
 /// Each new worker connects to Kong's event broker with a request, often twice.
 const BROKER_REQUESTS_PER_WORKER: u64 = 2;
 /// New workers take this long to connect to the broker. Until then, the idle level would be too
 /// low.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
-/// A request that fails sooner says nothing about the workers.
+/// The wait for an unanswered reading is counted only once it has lasted this long. A quick failure
+/// does not show that the workers are slow.
 const NOTABLE_WAIT: Duration = Duration::from_millis(250);
 /// Workers that take longer for `/status` may hang.
 const STALL_THRESHOLD: Duration = Duration::from_millis(750);
@@ -52,7 +53,7 @@ pub(crate) struct Readings {
     /// When the present workers last left the simplest request unanswered.
     pub hung_at: Option<Instant>,
 
-    /// What has accumulated for the next sample.
+    /// The requests, responses and waiting time since the last sample.
     counts: Counts,
     least_in_flight: Option<u64>,
     /// When the latest reading began.
@@ -66,9 +67,11 @@ pub(crate) struct Readings {
     idle_level: Option<u64>,
     /// The number of draining workers. Each keeps its request to the broker in flight.
     old_workers: u64,
-    /// The fewest draining workers that the idle level may include.
+    /// The lowest value of `old_workers` since the idle level was first measured. The idle level
+    /// already contains the requests of that many draining workers.
     old_workers_in_idle_level: u64,
-    /// nginx's count of requests, without the agent's, as far as samples have reported it.
+    /// nginx's request counter minus the agent's own requests, at the last increase that was
+    /// counted. The next reading is compared with this value.
     reported_total: Option<u64>,
     last_scrape: Option<Scrape>,
 }
@@ -110,8 +113,9 @@ impl Readings {
         self.idle_level = None;
     }
 
-    /// Adds what was read since the last call.
-    pub fn add_to(&mut self, sample: &mut TrafficSample) {
+    /// Moves the accumulated results into `sample`, and takes the number of draining workers from
+    /// it.
+    pub fn drain_into(&mut self, sample: &mut TrafficSample) {
         self.count_wait(NOTABLE_WAIT);
         self.old_workers = sample.draining.len() as u64;
         sample.counts += std::mem::take(&mut self.counts);
@@ -147,7 +151,9 @@ impl Readings {
         }
     }
 
-    /// Counts the wait for the reading in progress, once it has lasted for `threshold`.
+    /// Adds the time that the reading in progress has waited to `waited_ms`, once the reading has
+    /// lasted for `threshold`. Repeated calls add only the time since the previous one. Also
+    /// records a stall.
     fn count_wait(&mut self, threshold: Duration) {
         let (Some(asked_at), Some(waiting_since)) = (self.asked_at, self.waiting_since) else {
             return;
@@ -197,10 +203,11 @@ impl Readings {
         // their difference may wrap, and only its change has a meaning.
         let total = nginx_total.wrapping_sub(admin_api::requests_sent());
         let reported_total = *self.reported_total.get_or_insert(total);
-        let increase = u64::try_from(total.wrapping_sub(reported_total).cast_signed()).unwrap_or(0);
+        let change = total.wrapping_sub(reported_total).cast_signed();
+        let increase = change.max(0).unsigned_abs();
 
         // An increase that may be noise is left to add up with the next reading.
-        if increase > NOISE {
+        if increase > REQUEST_COUNT_TOLERANCE {
             self.reported_total = Some(total);
             if !self.has_access_log {
                 self.counts.requests += increase;
@@ -245,7 +252,7 @@ impl Kong {
             return;
         }
         let Some(prepared) = self
-            .prepared_for_samples()
+            .read_prepared_cached()
             .filter(|prepared| has_proxy(prepared))
         else {
             return;
@@ -299,24 +306,30 @@ mod tests {
             draining: (0..old_workers).collect(),
             ..TrafficSample::default()
         };
-        readings.add_to(&mut sample);
+        readings.drain_into(&mut sample);
         readings.finish_reading(Some(ServerGauges {
             connections_writing,
             total_requests: 0,
         }));
-        readings.add_to(&mut sample);
+        readings.drain_into(&mut sample);
         sample.counts.in_flight
     }
 
     #[test]
     fn old_workers_that_a_reload_leaves_add_no_requests_in_flight() {
-        for earlier in [0, 4] {
+        for initial_old_workers in [0, 4] {
             let mut readings = Readings::default();
             // The first reading sets the idle level.
-            assert_eq!(read_in_flight(&mut readings, earlier, 20), 0);
+            assert_eq!(read_in_flight(&mut readings, initial_old_workers, 20), 0);
             // A reload leaves four more old workers. Then three clients arrive.
-            assert_eq!(read_in_flight(&mut readings, earlier + 4, 24), 0);
-            assert_eq!(read_in_flight(&mut readings, earlier + 4, 27), 3);
+            assert_eq!(
+                read_in_flight(&mut readings, initial_old_workers + 4, 24),
+                0
+            );
+            assert_eq!(
+                read_in_flight(&mut readings, initial_old_workers + 4, 27),
+                3
+            );
             // The old workers end, and the idle level drops. Then one client arrives.
             assert_eq!(read_in_flight(&mut readings, 0, 5), 0);
             assert_eq!(read_in_flight(&mut readings, 0, 6), 1);

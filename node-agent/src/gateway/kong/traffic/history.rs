@@ -22,7 +22,8 @@ use crate::gateway::process::{self, ProcessTree};
 const HISTORY_MS: u64 = 600_000;
 
 impl Kong {
-    /// Whether the agent can tell from Kong's logs if it had traffic a moment ago.
+    /// Whether Kong's logs show the traffic from before the agent's start. Assumes so until the
+    /// first sample has read them.
     pub fn has_traffic_history(&self) -> bool {
         let sampler = self.sampler.lock();
         sampler.has_history || sampler.worker_set.is_none()
@@ -56,6 +57,7 @@ impl Kong {
     }
 }
 
+/// Reads the uncaught Lua errors of plugins from an error log, each with its time.
 fn read_errors(
     log: &mut LogFile,
     version: KongVersion,
@@ -77,7 +79,8 @@ fn read_errors(
         return Vec::new();
     };
 
-    // Entries have no time zone, but the last one is as old as the file. So count back from it.
+    // The log's times have no time zone. But the last entry was written at the file's modification
+    // time, so place each error by its distance from the last entry.
     let end = written_at(log);
     errors
         .into_iter()
@@ -107,16 +110,12 @@ fn read_responses(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Tim
                 continue;
             };
 
-            // These lines are not matched with the error log, so every gateway error is an
-            // upstream's.
+            // Only the error log could tell whether an upstream caused a gateway error (502 to
+            // 504). Past lines are not compared with that log, so blame the upstream for all.
             let mut counts = Counts::default();
             let gateway_errors = reader.count_line(line, &mut counts);
             counts.upstream_errors += gateway_errors;
-            match seconds.last_mut() {
-                Some((second, total)) if *second >= time => *total += counts,
-                _ if counts.requests > 0 => seconds.push((time, counts)),
-                _ => {}
-            }
+            add_to_second(&mut seconds, time, counts);
         }
     });
 
@@ -132,4 +131,14 @@ fn written_at(log: &LogFile) -> Timestamp {
         .ok()
         .and_then(|at| at.elapsed().ok());
     Timestamp::now().minus_ms(age.map_or(0, kctl_shared::time::millis))
+}
+
+/// Adds the `counts` of one log line to the list of seconds. A line that is out of order counts
+/// toward the latest second.
+fn add_to_second(seconds: &mut Vec<(Timestamp, Counts)>, time: Timestamp, counts: Counts) {
+    match seconds.last_mut() {
+        Some((latest_second, total)) if *latest_second >= time => *total += counts,
+        _ if counts.requests > 0 => seconds.push((time, counts)),
+        _ => {}
+    }
 }

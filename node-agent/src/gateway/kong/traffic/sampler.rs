@@ -146,16 +146,19 @@ impl Sampler {
         new_failures: u64,
         sample: &mut TrafficSample,
     ) {
-        let failures = if sample.unreadable.is_some() {
-            // Without a complete error log, any gateway error may be an upstream's.
-            u64::MAX
-        } else {
-            self.unmatched_upstream_failures + new_failures
-        };
-        sample.counts.upstream_errors += gateway_errors.min(failures);
-        // A failure waits for its response for one sample only.
-        self.unmatched_upstream_failures =
-            new_failures.min(failures.saturating_sub(gateway_errors));
+        if sample.unreadable.is_some() {
+            // Without a complete error log, an upstream may have caused any gateway error.
+            sample.counts.upstream_errors += gateway_errors;
+            self.unmatched_upstream_failures = new_failures;
+            return;
+        }
+
+        let failures = self.unmatched_upstream_failures + new_failures;
+        let matched = gateway_errors.min(failures);
+        sample.counts.upstream_errors += matched;
+        // The response to a new failure may reach the access log in the next sample. Older
+        // unmatched failures are forgotten.
+        self.unmatched_upstream_failures = new_failures.min(failures - matched);
     }
 
     fn read_error_logs(
@@ -211,7 +214,8 @@ impl Sampler {
         new_exits
     }
 
-    /// Why errors of plugins do not reach the agent.
+    /// Explains why the agent cannot see the errors of plugins in the error log; `None` if it can.
+    /// Caches a successful check in `verified_log_files`.
     fn find_error_log_problem(&mut self, prepared: &KongEnv, master: i32) -> Option<String> {
         if let Some(level @ ("crit" | "alert" | "emerg")) = prepared.get("log_level") {
             return Some(format!("log_level = {level} hides errors"));
@@ -241,29 +245,42 @@ fn reuse_or_open(open_logs: &mut Vec<LogFile>, path: &Path, history_bytes: u64) 
 
 /// The Lua files of all plugins in a link directory.
 pub(super) fn list_modules(link_dir: &Path) -> Vec<Module> {
-    let list = |dir: &str| {
-        fs::read_dir(link_dir.join(dir))
-            .into_iter()
-            .flatten()
-            .flatten()
-    };
     let mut modules = Vec::new();
-    for plugin in
-        list("kong/plugins").filter_map(|entry| PluginName::parse(entry.file_name().to_str()?).ok())
-    {
+    for entry in read_entries(&link_dir.join("kong/plugins")) {
+        let Some(Ok(plugin)) = entry.file_name().to_str().map(PluginName::parse) else {
+            continue;
+        };
         let mut files = resolve::extras_of(link_dir, &plugin);
-        let mut dirs = vec![format!("kong/plugins/{plugin}")];
-        while let Some(dir) = dirs.pop() {
-            for entry in list(&dir) {
-                let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
-                let paths = if is_dir { &mut dirs } else { &mut files };
-                paths.push(format!("{dir}/{}", entry.file_name().display()));
-            }
-        }
+        files.extend(list_plugin_files(link_dir, &plugin));
         modules.extend(files.into_iter().map(|path| Module {
             plugin: plugin.to_string(),
             path,
         }));
     }
     modules
+}
+
+/// All files below the plugin's own directory, as paths relative to `link_dir`.
+fn list_plugin_files(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
+    let mut files = Vec::new();
+    let mut unvisited_dirs = vec![format!("kong/plugins/{plugin}")];
+    while let Some(dir) = unvisited_dirs.pop() {
+        for entry in read_entries(&link_dir.join(&dir)) {
+            let path = format!("{dir}/{}", entry.file_name().display());
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                unvisited_dirs.push(path);
+            } else {
+                files.push(path);
+            }
+        }
+    }
+    files
+}
+
+/// The readable entries of a directory.
+fn read_entries(dir: &Path) -> Vec<fs::DirEntry> {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.flatten().collect(),
+        Err(_) => Vec::new(),
+    }
 }

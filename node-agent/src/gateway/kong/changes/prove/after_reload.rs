@@ -35,11 +35,11 @@ const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// The same for workers that crashed or hung before the reload.
 const HUNG_AFTER_IF_BROKEN: Duration = Duration::from_millis(1500);
 
-/// The running Kong just before a HUP.
+/// The state of Kong just before its master gets SIGHUP, the signal to reload.
 #[derive(Debug)]
 pub(crate) struct ReloadBaseline {
     pub tree: ProcessTree,
-    /// Ticks since boot.
+    /// When the baseline was taken, in clock ticks since boot.
     pub at: u64,
     pub readiness: Option<Readiness>,
     pub log: ErrorLog,
@@ -97,6 +97,32 @@ enum Unproven {
     NewWorkersFail(Failure),
 }
 
+/// Measures for how long the Admin API of the new workers has failed without interruption.
+#[derive(Default)]
+struct AdminApiWatch {
+    failing_since: Option<Instant>,
+}
+
+impl AdminApiWatch {
+    /// Records why the new workers failed their latest check.
+    fn record(&mut self, failure: &Failure) {
+        if failure.code == Code::ADMIN_API_BROKEN {
+            self.failing_since.get_or_insert_with(Instant::now);
+        } else {
+            self.reset();
+        }
+    }
+
+    fn reset(&mut self) {
+        self.failing_since = None;
+    }
+
+    fn stays_broken(&self) -> bool {
+        self.failing_since
+            .is_some_and(|since| since.elapsed() > BROKEN_AFTER)
+    }
+}
+
 /// Kills the old workers that keep taking connections beside new ones, because they hang.
 struct HungWorkerWatch {
     timeout: Duration,
@@ -148,9 +174,9 @@ impl Kong {
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + self.limits.proof;
         let mut hung_workers = HungWorkerWatch::new(baseline);
-        let mut api_broken_since: Option<Instant> = None;
+        let mut admin_api = AdminApiWatch::default();
         let mut runtime_error = None;
-        let mut start_checked_at = Instant::now();
+        let mut database_checked_at = Instant::now();
 
         loop {
             let tree = self.running_processes();
@@ -173,26 +199,21 @@ impl Kong {
             let failure = match self.attempt_proof(wanted, baseline, tree).await {
                 Ok(tree) => return self.conclude_proof(wanted, baseline, &tree),
                 Err(Unproven::WorkersNotReplaced(failure)) => {
-                    api_broken_since = None;
+                    admin_api.reset();
                     failure
                 }
                 Err(Unproven::NewWorkersFail(failure)) => {
                     if let Some(server_exit) = baseline.find_server_exit() {
                         return Err(server_exit);
                     }
-                    if failure.code == Code::ADMIN_API_BROKEN {
-                        api_broken_since.get_or_insert_with(Instant::now);
-                    } else {
-                        api_broken_since = None;
-                    }
+                    admin_api.record(&failure);
                     failure
                 }
             };
 
             // Give up unless waiting can still help.
-            let is_api_broken =
-                api_broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER);
-            if is_permanent(&failure.code) || is_api_broken || Instant::now() > deadline {
+            if is_permanent(&failure.code) || admin_api.stays_broken() || Instant::now() > deadline
+            {
                 return Err(prefer_logged_cause(
                     failure,
                     runtime_error,
@@ -200,14 +221,15 @@ impl Kong {
                 ));
             }
 
-            // Workers that are slow to start may be waiting for the database.
+            // Workers that are slow to start may be waiting for the database. The time in which the
+            // master loads the plugins does not count, because no new worker exists yet.
             if is_loading {
-                start_checked_at = Instant::now();
-            } else if start_checked_at.elapsed() > SLOW_START {
+                database_checked_at = Instant::now();
+            } else if database_checked_at.elapsed() > SLOW_START {
                 if let Some(outage) = self.find_outage_at_start().await {
                     return Err(outage);
                 }
-                start_checked_at = Instant::now();
+                database_checked_at = Instant::now();
             }
 
             let pause = if is_loading {
@@ -272,7 +294,8 @@ impl Kong {
             |worker: ProcessId| !baseline.has_worker(worker) && worker.started + 1 >= baseline.at;
         let old_count = baseline.tree.serving().count().max(1);
         if tree.starting > 0 || !tree.serving().all(is_new) {
-            // Fail here, because reading the prepared configuration costs more than these checks.
+            // This call always fails, and words the error. Failing early avoids reading the
+            // prepared configuration in every poll.
             check_worker_set(tree, old_count, is_new)?;
         }
         let prepared = self.read_prepared()?;

@@ -1,8 +1,10 @@
-//! Proves that Kong already runs the wanted plugins, whoever has started or reloaded it.
+//! Verifies, without a reload, that Kong already runs the wanted plugins. The agent calls this to
+//! skip a reload that is not needed.
 //!
-//! It follows the configuration on its way into Kong, so that the error names the first place that
-//! differs: kong.conf, the prepared configuration, the workers. Workers that an earlier proof
-//! covers need fewer checks.
+//! The checks follow the configuration on its way into Kong, so that the error names the first
+//! place that differs: kong.conf, then the *prepared* configuration (the output of `kong prepare`),
+//! then the workers. A success is saved as a *proof*, which lists the verified workers. These
+//! workers need fewer checks the next time.
 
 use std::time::Duration;
 
@@ -29,8 +31,48 @@ use crate::gateway::process::{self, ProcessTree};
 const READY_GRACE: Duration = Duration::from_secs(10);
 
 impl Kong {
-    /// Proves that everything is already as wanted, without a HUP.
+    /// Verifies that the files and the workers match `wanted`, and saves that as the proof.
     pub(crate) async fn prove_current_state(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        let prepared = self.check_conf_and_prepared(wanted)?;
+
+        let tree = self.running_processes()?;
+        let state = self.state_file.snapshot();
+        let has_proof = state.covers(wanted, &tree);
+        if has_proof {
+            // The age of proven workers does not matter, but their set must be complete.
+            check_worker_set(&tree, prepared.worker_processes().unwrap_or(1), |_| true)?;
+        } else {
+            check_workers_loaded(&prepared, &tree)?;
+            self.check_files_unchanged_since_load(wanted, &prepared, &tree, &state)?;
+            let logged_errors = state.log_of(&tree).poll_of(tree.master.pid);
+            if let Some(failure) = find_init_failure(&logged_errors) {
+                return Err(failure);
+            }
+        }
+
+        // Without its database, Kong cannot list its loaded plugins. Workers with a proof still run
+        // the same plugins, so checking their files is enough.
+        if let Some(outage) = self.confirm_outage().await {
+            return if has_proof {
+                self.check_files(wanted, &prepared, &tree)
+            } else {
+                Err(outage)
+            };
+        }
+
+        self.check_loaded_plugins(wanted, &prepared, &tree).await?;
+        self.check_files(wanted, &prepared, &tree)?;
+        if let Some(Readiness::NotReady(reason)) = self.readiness(&prepared).await
+            && is_reload_unfinished(&reason)
+        {
+            return Err(not_ready(&reason));
+        }
+        self.state_file.record_proof(&tree, wanted)
+    }
+
+    /// Checks that kong.conf and the prepared configuration match `wanted`. Returns the prepared
+    /// configuration.
+    fn check_conf_and_prepared(&self, wanted: &WantedPlugins) -> Result<KongEnv, Failure> {
         let conf = self.read_conf()?;
         self.check_conf_matches(wanted, &conf.conf, Code::NOT_CONFIGURED, "kong.conf")?;
         check_nginx_lines(wanted, &conf.conf)?;
@@ -48,39 +90,7 @@ impl Kong {
             Code::NOT_ARMED,
             "the prepared configuration",
         )?;
-
-        let tree = self.running_processes()?;
-        let state = self.state_file.snapshot();
-        let has_proof = state.covers(wanted, &tree);
-        if has_proof {
-            // The age of proven workers does not matter, but their set must be complete.
-            check_worker_set(&tree, prepared.worker_processes().unwrap_or(1), |_| true)?;
-        } else {
-            check_workers_loaded(&prepared, &tree)?;
-            self.check_files_unchanged_since_load(wanted, &prepared, &tree, &state)?;
-            let logged_errors = state.log_of(&tree).poll_of(tree.master.pid);
-            if let Some(failure) = find_init_failure(&logged_errors) {
-                return Err(failure);
-            }
-        }
-
-        // Kong cannot tell its plugins without its database, but proven workers still have theirs.
-        if let Some(outage) = self.confirm_outage().await {
-            return if has_proof {
-                self.check_files(wanted, &prepared, &tree)
-            } else {
-                Err(outage)
-            };
-        }
-
-        self.check_loaded_plugins(wanted, &prepared, &tree).await?;
-        self.check_files(wanted, &prepared, &tree)?;
-        if let Some(Readiness::NotReady(reason)) = self.readiness(&prepared).await
-            && is_reload_unfinished(&reason)
-        {
-            return Err(not_ready(&reason));
-        }
-        self.state_file.record_proof(&tree, wanted)
+        Ok(prepared)
     }
 
     /// Checks that the workers have loaded the release that is on disk now. Another one may have
@@ -121,7 +131,8 @@ impl Kong {
 
     /// As [`Self::prove_current_state`], but waits for workers that are still starting.
     pub(crate) async fn prove_once_started(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        // Kong stays unready after a reload that it rejected for its database.
+        // Do not wait during a database outage: a Kong that has rejected a reload for that reason
+        // does not become ready by itself.
         let grace = if self.database_outage.affecting_clients().is_some() {
             Duration::ZERO
         } else {

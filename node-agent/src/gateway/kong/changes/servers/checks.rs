@@ -21,7 +21,7 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
-use crate::gateway::process::{self, ProcessId, ProcessTree, plugin_servers};
+use crate::gateway::process::{self, ProcessTree, plugin_servers};
 use crate::servers::{self, Server};
 
 /// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin
@@ -138,6 +138,36 @@ impl Kong {
         server.prove()
     }
 
+    /// Whether a serving worker started so long before the server listened that it may have stopped
+    /// trying to connect; see [`WORKER_CONNECT_WINDOW`].
+    fn may_worker_have_given_up(
+        &self,
+        server: &Server,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> bool {
+        // Workers that passed the checks after a reload have reached the socket once, which is
+        // enough.
+        let proven_workers = self
+            .state_file
+            .snapshot()
+            .proof
+            .map(|proof| proof.workers)
+            .unwrap_or_default();
+        let earliest_safe_start = server
+            .listens_since()
+            .and_then(|since| since.checked_sub(WORKER_CONNECT_WINDOW))
+            .map(process::ticks_of);
+        let Some(earliest_safe_start) = earliest_safe_start else {
+            return false;
+        };
+
+        servers::needs_start_command(prepared.dialect.version)
+            && tree.serving().any(|worker| {
+                worker.started < earliest_safe_start && !proven_workers.contains(&worker)
+            })
+    }
+
     /// Checks that the workers of `tree` can use the server whenever it listens. Cheap enough for
     /// every observation.
     pub(crate) fn check_usable(
@@ -158,29 +188,14 @@ impl Kong {
         let Some(workers) = workers_user(tree) else {
             return Ok(());
         };
-        if !server.user().is_some_and(|own| workers.can_reach(&own)) {
+        if !server
+            .user()
+            .is_some_and(|server_user| workers.can_reach(&server_user))
+        {
             return unusable("does not run as the user of Kong's workers");
         }
 
-        // A worker that a proof covers has reached the socket once, which is enough.
-        let proven_workers = self
-            .state_file
-            .snapshot()
-            .proof
-            .map(|proof| proof.workers)
-            .unwrap_or_default();
-        // Any other worker that started before this moment may have given up on the socket.
-        let cutoff = server
-            .listens_since()
-            .and_then(|since| since.checked_sub(WORKER_CONNECT_WINDOW))
-            .map(process::ticks_of);
-        let has_given_up = |worker: ProcessId| {
-            !proven_workers.contains(&worker)
-                && cutoff.is_some_and(|cutoff| worker.started < cutoff)
-        };
-        if servers::needs_start_command(prepared.dialect.version)
-            && tree.serving().any(has_given_up)
-        {
+        if self.may_worker_have_given_up(server, prepared, tree) {
             return unusable(
                 "began to listen so late that a worker may skip the plugin until the next reload",
             );

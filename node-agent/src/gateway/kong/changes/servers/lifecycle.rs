@@ -1,5 +1,5 @@
-//! Keeps each plugin server running while a worker may use it, and removes it after the last one
-//! (I23).
+//! Keeps each plugin server (the process of a plugin in Go) running while one of Kong's workers may
+//! use it, and removes it after the last such worker has ended (invariant I23 in ARCHITECTURE.md).
 //!
 //! The agent calls this before every observation. For each server's directory (its *home*), it
 //! updates the record of the workers that may use the server (its *clients*). A server without
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::Failure;
 
-use super::own_servers;
+use super::prepared_servers;
 use crate::blocking::run_blocking;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::prove::check_workers_loaded;
@@ -39,20 +39,23 @@ impl Kong {
         for home in homes {
             // While Kong is down, no server is started here. Kong's own start does that through the
             // server's query command, in the right control group.
-            if let (Some(server), Some(tree)) = (Server::load(&home), &tree)
-                && update_clients(&server, tree, serving.as_deref()).may_any_run(tree)
-            {
-                self.keep_server(&server, tree).await;
-            } else if is_conf_known
-                && !configured_homes.contains(&home)
-                && let Err(failure) = self.remove_server(home).await
-            {
+            if let (Some(server), Some(tree)) = (Server::load(&home), &tree) {
+                let clients = update_clients(&server, tree, serving.as_deref());
+                if clients.may_any_run(tree) {
+                    self.keep_server(&server, tree).await;
+                    continue;
+                }
+            }
+
+            let is_unused = is_conf_known && !configured_homes.contains(&home);
+            if is_unused && let Err(failure) = self.remove_server(home).await {
                 tracing::warn!(%failure, "could not remove an old plugin server");
             }
         }
     }
 
-    /// Stops the servers in the Lua directory that the agent has left, once no worker can use them.
+    /// After the agent has moved to another Lua directory, stops the servers in the previous one,
+    /// once no worker can use them.
     async fn stop_former_servers(&self) {
         let homes = self
             .config
@@ -74,6 +77,8 @@ impl Kong {
         }
     }
 
+    /// Whether no change is in progress, no old worker remains, and the agent has verified what all
+    /// workers run.
     fn has_only_proven_workers(&self, tree: &ProcessTree) -> bool {
         let state = self.state_file.snapshot();
         tree.is_settled()
@@ -93,7 +98,7 @@ impl Kong {
         }
         let prepared = self.read_prepared().ok()?;
         check_workers_loaded(&prepared, tree).ok()?;
-        Some(own_servers(&prepared))
+        Some(prepared_servers(&prepared))
     }
 
     /// Starts the server's keeper, the process that restarts it, if that is missing. If the server
@@ -121,7 +126,8 @@ impl Kong {
     }
 }
 
-/// Records whether Kong still forks workers with `server`. Returns its clients.
+/// Updates and returns the record of the workers that may use `server`. `serving` lists the servers
+/// of the workers that take new connections; with `None` (unknown), the record stays unchanged.
 fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]>) -> Clients {
     let recorded = server.clients();
     let Some(serving) = serving else {

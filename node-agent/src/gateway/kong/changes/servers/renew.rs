@@ -1,8 +1,9 @@
-//! Gives the workers of each reload new plugin servers, which no older worker uses (I23).
+//! Gives the workers of each reload new plugin servers, which no older worker uses (invariant I23
+//! in ARCHITECTURE.md). A plugin server is the process of a plugin in Go.
 //!
-//! go-pdk stores each configuration under a number from Kong, and Kong counts anew after a reload.
-//! In a shared server, an old worker would overwrite one route's configuration with that of
-//! another.
+//! Kong's Go library, go-pdk, stores each configuration under a number from Kong, and Kong counts
+//! anew after a reload. In a shared server, an old worker would overwrite one route's configuration
+//! with that of another.
 //!
 //! So right before each reload, the agent starts a successor of every server that is in use, and
 //! writes its socket into kong.conf and the prepared files.
@@ -17,7 +18,7 @@ use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, Purpose};
 
-use super::own_servers;
+use super::prepared_servers;
 use crate::blocking::run_blocking;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::cli::Cli;
@@ -44,7 +45,7 @@ impl Kong {
         environment: &Environment,
     ) -> Result<Vec<Server>, Failure> {
         let prepared = self.read_prepared()?;
-        let current = own_servers(&prepared);
+        let current = prepared_servers(&prepared);
         if current.is_empty() {
             return Ok(current);
         }
@@ -63,19 +64,11 @@ impl Kong {
             .collect::<Result<Vec<_>, _>>()?;
 
         if next != current {
-            let link_dir = self.read_conf()?.conf.link_dir(&self.managed_path);
-            self.write_conf(&ConfChange {
-                link_dir,
-                servers: Some(self.settings_of(&next)),
-                ..ConfChange::default()
-            })?;
-            // Edit the prepared files directly if possible, as `fast_prepare.rs` does.
-            let repoint = |(from, to): (&Server, &Server)| {
-                self.edit_prepared(&PathReplacement::between(&from.home(), &to.home()))
-            };
-            let is_repointed =
-                !prepared.has_vault_references() && current.iter().zip(&next).all(repoint);
-            if !is_repointed {
+            self.write_servers_to_conf(&next)?;
+            // Edit the output of `kong prepare` directly if possible, as `fast_prepare.rs` does.
+            let is_edited =
+                !prepared.has_vault_references() && self.replace_homes_in_prepared(&current, &next);
+            if !is_edited {
                 self.prepare(cli, environment).await?;
             }
         }
@@ -87,6 +80,23 @@ impl Kong {
         self.move_servers_before_reload(unused.cloned().collect(), tree.master)
             .await?;
         Ok(next)
+    }
+
+    fn write_servers_to_conf(&self, servers: &[Server]) -> Result<(), Failure> {
+        let link_dir = self.read_conf()?.conf.link_dir(&self.managed_path);
+        self.write_conf(&ConfChange {
+            link_dir,
+            servers: Some(self.settings_of(servers)),
+            ..ConfChange::default()
+        })
+    }
+
+    /// Replaces the home of each `current` server with that of its successor in the prepared files.
+    /// Returns whether all edits succeeded.
+    fn replace_homes_in_prepared(&self, current: &[Server], successors: &[Server]) -> bool {
+        current.iter().zip(successors).all(|(from, to)| {
+            self.edit_prepared(&PathReplacement::between(&from.home(), &to.home()))
+        })
     }
 
     /// Checks that all `servers` are in the agent's own directory.
@@ -108,16 +118,12 @@ impl Kong {
         Err(Failure::new(Code::NOT_ARMED, message))
     }
 
-    /// Checks that the doctor may add servers. The owner of their directory could not remove those
-    /// of another user.
+    /// Checks that this process runs as the owner of the existing servers. Otherwise `kctl doctor`
+    /// would add servers which that owner cannot remove.
     pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
         let mut owners = Server::homes(&self.config.lua_dir)
             .into_iter()
-            .filter_map(|home| {
-                guarded::find_other_owner(&home)
-                    .map(|other| other.user)
-                    .or(Some(home.metadata().ok()?.uid()))
-            });
+            .filter_map(|home| find_owner(&home));
         let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
             return Ok(());
         };
@@ -130,7 +136,8 @@ impl Kong {
     }
 }
 
-/// The server that the next workers get in place of `current`. Blocks.
+/// Returns the server for the next workers: a newly started successor if workers already use
+/// `current`, and otherwise `current` itself. Blocks while the successor starts.
 fn renew(
     current: Server,
     tree: &ProcessTree,
@@ -194,4 +201,11 @@ pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Opti
         server.plugin
     );
     (master == tree.master).then(|| Failure::new(Code::PLUGIN_SERVER_SHARED, message))
+}
+
+/// The user who controls a server's home.
+fn find_owner(home: &Path) -> Option<u32> {
+    let other_owner = guarded::find_other_owner(home).map(|other| other.user);
+    let direct_owner = home.metadata().ok()?.uid();
+    Some(other_owner.unwrap_or(direct_owner))
 }

@@ -1,7 +1,7 @@
 //! The interface to Kong: everything the agent needs from a gateway, in the agent's terms.
 //!
 //! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works
-//! the same with a real Kong and with the stand-in. It is built from these parts:
+//! the same with a real Kong and with our imitation for tests. It is built from these parts:
 //!
 //! | Module | Job |
 //! |---|---|
@@ -13,6 +13,15 @@
 //! | [`entities`] | Plugin entities outside the Admin API: in files, in caches and on data planes |
 //! | [`scratch`] | Scratch Kongs, which test a change first |
 //! | [`adapter_state`] | What the adapter keeps over a restart of the agent |
+//!
+//! These terms occur throughout:
+//!
+//! - The *prepared* configuration is what `kong prepare` last wrote into Kong's prefix. Kong loads
+//!   it when its master gets SIGHUP (a *HUP*).
+//! - A *link directory* holds links to the releases that one configuration of Kong loads.
+//! - To *prove* a change means to verify that Kong's workers run the wanted releases.
+//! - An *entity* is one configuration of a plugin, as Kong stores it.
+//! - A *grant* is the control plane's permission for this node to make one change.
 
 pub mod adapter_state;
 pub mod admin_api;

@@ -9,8 +9,9 @@
 //! Each configuration loads its plugins from a *link directory* of its own. The times of the loads
 //! tell which of these directories old workers may still read from.
 //!
-//! It is safe to lose. Everything in it is about one master of one boot. Without it the adapter
-//! observes again, reloads once more than needed, or keeps a directory longer.
+//! Losing the file is safe: the adapter then observes Kong again, reloads once more than needed, or
+//! keeps a link directory longer. Most fields describe one nginx master process, and are reset when
+//! another master runs.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -86,7 +87,7 @@ pub struct Proof {
     pub workers: BTreeSet<ProcessId>,
 }
 
-/// Names that an edit by the agent added to the directive or removed from it.
+/// Names that an edit by the agent added to kong.conf's list of plugins, or removed from it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PendingEdit {
     pub added: BTreeSet<String>,
@@ -111,8 +112,9 @@ impl AdapterState {
             .unwrap_or_default()
     }
 
-    /// Forgets everything about another master. The edit in progress stays, because files outlive
-    /// processes. `prepared` is the link directory that the new master has started with.
+    /// Resets the state if `tree` has another master than the recorded one. Keeps the pending edit
+    /// and the migrations, because files and the database outlive processes. `prepared` is the link
+    /// directory that the new master has started with.
     fn switch_to_master(&mut self, tree: &ProcessTree, prepared: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
@@ -201,33 +203,35 @@ impl AdapterState {
             .then_some(proof)
     }
 
-    /// Link directories that the workers of `tree` may have loaded. For workers in the proof, this
-    /// is the proven one. For others, it is the last one proven before their start, and every one
-    /// sent between that proof and their start.
+    /// The link directories that the workers of `tree` may have loaded.
     fn link_dirs_of(&self, tree: &ProcessTree) -> BTreeSet<PathBuf> {
-        let mut found = BTreeSet::new();
+        let mut link_dirs = BTreeSet::new();
         for worker in &tree.workers {
-            if let Some(proof) = self
-                .proof
-                .as_ref()
-                .filter(|proof| proof.workers.contains(&worker.id))
-            {
-                found.extend(proof.wanted.link_dir.clone());
-                continue;
+            match &self.proof {
+                Some(proof) if proof.workers.contains(&worker.id) => {
+                    link_dirs.extend(proof.wanted.link_dir.clone());
+                }
+                _ => link_dirs.extend(self.possible_link_dirs_at(worker.id.started)),
             }
-
-            let started = worker.id.started;
-            let last_proven = self
-                .loads
-                .iter()
-                .rposition(|load| load.proven.is_some_and(|at| at <= started))
-                .unwrap_or(0);
-            let possible = self.loads[last_proven.min(self.loads.len())..]
-                .iter()
-                .take_while(|load| load.sent <= started);
-            found.extend(possible.filter_map(|load| load.link_dir.clone()));
         }
-        found
+        link_dirs
+    }
+
+    /// The link directories that a worker may have loaded if it started at the tick `started`: the
+    /// last one that was proven by then, and those of the reloads between that proof and the start.
+    /// The master may have accepted or rejected each of these reloads.
+    fn possible_link_dirs_at(&self, started: u64) -> Vec<PathBuf> {
+        let last_proven = self
+            .loads
+            .iter()
+            .rposition(|load| load.proven.is_some_and(|at| at <= started))
+            .unwrap_or(0);
+        self.loads
+            .iter()
+            .skip(last_proven)
+            .take_while(|load| load.sent <= started)
+            .filter_map(|load| load.link_dir.clone())
+            .collect()
     }
 }
 
@@ -266,10 +270,11 @@ impl AdapterStateFile {
 
     /// Keeps a copy of `.kong_env`, which is deleted and written anew by every `prepare`.
     pub fn keep_prepared(&self, path: &Path) -> Result<(), Failure> {
-        self.read_if_not_copied(path).map_or(Ok(()), |bytes| {
-            replace(KEEP_PREPARED_STEP, &self.prepared, &bytes)
-                .map_err(|e| not_written(&self.prepared, &e))
-        })
+        let Some(bytes) = self.read_if_not_copied(path) else {
+            return Ok(());
+        };
+        replace(KEEP_PREPARED_STEP, &self.prepared, &bytes)
+            .map_err(|error| not_written(&self.prepared, &error))
     }
 
     /// The content of `.kong_env`, unless it is empty or already copied.
@@ -437,12 +442,12 @@ impl AdapterStateFile {
         let mut state = self.state.lock();
         update(&mut state);
         let bytes = serde_json::to_vec(&*state).unwrap_or_default();
-        let own = Replacement {
+        let state_file = Replacement {
             step,
             path: &self.path,
             bytes: &bytes,
         };
-        replace_all(&[&[own], other_files].concat())
+        replace_all(&[&[state_file], other_files].concat())
             .map_err(|error| not_written(&self.path, &error))
     }
 }
@@ -465,17 +470,27 @@ mod tests {
     use crate::gateway::process::Worker;
     use kctl_shared::spec::ReleaseRef;
 
-    /// A master with these workers, each as (pid, start time, whether it drains).
-    fn tree(workers: &[(i32, u64, bool)]) -> ProcessTree {
-        let worker = |&(pid, started, draining): &(i32, u64, bool)| Worker {
+    fn serving(pid: i32, started: u64) -> Worker {
+        Worker {
             id: ProcessId { pid, started },
-            draining,
-        };
+            draining: false,
+        }
+    }
+
+    fn draining(pid: i32, started: u64) -> Worker {
+        Worker {
+            draining: true,
+            ..serving(pid, started)
+        }
+    }
+
+    /// A master with these workers.
+    fn tree(workers: &[Worker]) -> ProcessTree {
         ProcessTree {
             master: ProcessId { pid: 1, started: 5 },
             rights: crate::rights::Rights::own(),
             stopped: false,
-            workers: workers.iter().map(worker).collect(),
+            workers: workers.to_vec(),
             starting: 0,
         }
     }
@@ -497,12 +512,13 @@ mod tests {
             ],
             ..AdapterState::default()
         };
-        let for_worker_started_at = |started| state.link_dirs_of(&tree(&[(2, started, true)]));
+        let for_worker_started_at = |started| state.link_dirs_of(&tree(&[draining(2, started)]));
         let link_dirs = |list: &[u64]| {
             list.iter()
                 .map(|n| PathBuf::from(format!("/g/{n}")))
                 .collect::<BTreeSet<_>>()
         };
+        // A worker that started after an unproven HUP may have the old or the new directory.
         assert_eq!(for_worker_started_at(50), link_dirs(&[1]));
         assert_eq!(for_worker_started_at(105), link_dirs(&[1, 2]));
         assert_eq!(for_worker_started_at(150), link_dirs(&[2]));
@@ -514,7 +530,7 @@ mod tests {
     fn a_proof_covers_only_the_workers_in_it() {
         let dir = tempfile::tempdir().unwrap();
         let record = AdapterStateFile::open(dir.path());
-        let first = tree(&[(2, 50, false), (3, 50, false)]);
+        let first = tree(&[serving(2, 50), serving(3, 50)]);
         let wanted = WantedPlugins::default();
         let pending = PendingEdit {
             added: BTreeSet::from(["a".into()]),
@@ -530,8 +546,8 @@ mod tests {
         assert_eq!(state.pending, None);
         assert!(state.covers(&wanted, &first));
         // A draining worker does not matter, but a new process with a known pid does.
-        assert!(state.covers(&wanted, &tree(&[(3, 50, false), (9, 10, true)])));
-        assert!(!state.covers(&wanted, &tree(&[(3, 51, false)])));
+        assert!(state.covers(&wanted, &tree(&[serving(3, 50), draining(9, 10)])));
+        assert!(!state.covers(&wanted, &tree(&[serving(3, 51)])));
         assert!(!state.covers(
             &WantedPlugins {
                 link_dir: Some("/g/1".into()),
@@ -545,7 +561,7 @@ mod tests {
     fn loaded_releases_are_known_until_the_next_reload() {
         let dir = tempfile::tempdir().unwrap();
         let record = AdapterStateFile::open(dir.path());
-        let tree = tree(&[(2, 50, false)]);
+        let tree = tree(&[serving(2, 50)]);
         let plugin = PluginName::parse("hello").unwrap();
         let digest = Digest::of(b"1");
         let listed = [(plugin.clone(), ReleaseRef::new("1.0.0", digest))].into();

@@ -71,6 +71,8 @@ pub const FAILURES: [Code; 5] = [
 ];
 /// The workspace that every Kong with workspaces has.
 const DEFAULT_WORKSPACE: &str = "default";
+/// Stands for the workspace in a Kong whose URLs have no `/WORKSPACE` prefix.
+const NO_WORKSPACE: &str = "";
 /// The default of Kong Enterprise's setting `rbac_auth_header`.
 const TOKEN_HEADER: &str = "Kong-Admin-Token";
 
@@ -350,31 +352,24 @@ impl AdminApi {
         match status {
             StatusCode::OK | StatusCode::CREATED => Ok(()),
             // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
-            StatusCode::BAD_REQUEST
-            | StatusCode::CONFLICT
-            | StatusCode::NOT_FOUND
-            // Kong before 1.0 has no such request.
-            | StatusCode::METHOD_NOT_ALLOWED
-                if !error_excerpt(&body).contains("not enabled") =>
-            {
+            _ if is_refusal(status) && !error_excerpt(&body).contains("not enabled") => {
                 Err(Failure::new(Code::ENTITY_REFUSED, error_excerpt(&body)))
             }
             _ => Err(status_failure(&format!("PUT {path}"), status, &body)),
         }
     }
 
-    /// Names of the workspaces that have paths of their own; a single empty name where Kong has no
-    /// such paths.
+    /// The names of Kong's workspaces, or only [`NO_WORKSPACE`] if its URLs have no workspace
+    /// prefix.
     ///
-    /// Open-source Kong 2.1 to 3.6 lists `default` without serving anything below `/default`; only
-    /// Enterprise does.
+    /// Only Kong Enterprise has such URLs. Open-source Kong 2.1 to 3.6 lists a workspace `default`,
+    /// but serves nothing below `/default`.
     async fn workspaces(&self) -> Result<Vec<String>, Failure> {
-        const PATHLESS: &str = "";
         let (status, body) = self
             .request(Method::GET, &format!("/workspaces?size={PAGE_SIZE}"))
             .await?;
         if status == StatusCode::NOT_FOUND {
-            return Ok(vec![PATHLESS.to_owned()]);
+            return Ok(vec![NO_WORKSPACE.to_owned()]);
         }
 
         let page: Page = parse_response("/workspaces", status, &body)?;
@@ -394,15 +389,27 @@ impl AdminApi {
         if names.iter().any(|name| name == DEFAULT_WORKSPACE)
             && self.get_optional(&path).await?.is_none()
         {
-            return Ok(vec![PATHLESS.to_owned()]);
+            return Ok(vec![NO_WORKSPACE.to_owned()]);
         }
         Ok(names)
     }
 }
 
+/// Whether this status of `PUT /plugins/ID` means that Kong rejects the entity. Kong before 1.0 has
+/// no such request, and answers 405.
+fn is_refusal(status: StatusCode) -> bool {
+    matches!(
+        status,
+        StatusCode::BAD_REQUEST
+            | StatusCode::CONFLICT
+            | StatusCode::NOT_FOUND
+            | StatusCode::METHOD_NOT_ALLOWED
+    )
+}
+
 /// Path prefix of a workspace.
 fn workspace_path(workspace: &str) -> String {
-    if workspace.is_empty() {
+    if workspace == NO_WORKSPACE {
         String::new()
     } else {
         format!("/{}", percent_encode(workspace))

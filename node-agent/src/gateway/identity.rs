@@ -1,7 +1,8 @@
 //! Finds the *identity* of Kong's master: its user, groups, capabilities and variables.
 //!
-//! Every command of Kong runs with that identity (I26). While Kong runs, it is read from the
-//! master. While Kong is down, it comes from the best available [`Source`].
+//! Every command of Kong runs with that identity (invariant I26 in ARCHITECTURE.md). While Kong
+//! runs, it is read from the master. While Kong is down, it comes from the best available
+//! [`Source`].
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -107,14 +108,7 @@ impl Identity {
     /// last master, else from the owner of its files.
     fn of_next_start(paths: KongPaths<'_>) -> Self {
         let last = paths.last_master();
-        let last_unit = last
-            .as_ref()
-            .and_then(|last| Unit::named(last.unit.as_deref()?));
-        // Kong's package brings a unit even where another supervisor starts Kong, perhaps as
-        // another user.
-        let packaged =
-            || Unit::of(paths.prefix, None).filter(|unit| last.is_none() || unit.is_in_use());
-        if let Some(unit) = last_unit.or_else(packaged)
+        if let Some(unit) = find_unit_of_next_start(paths.prefix, last.as_ref())
             && let Some(rights) = unit.rights()
         {
             return Self {
@@ -145,8 +139,9 @@ impl Identity {
         }
     }
 
-    /// The variables that plugins find in Kong. If the master does not show them, those of this
-    /// process fill in, unless that would give root's variables to another user.
+    /// The best guess at the environment of Kong's plugins. If the master's variables cannot be
+    /// read, this adds the variables of this process, unless that would reveal root's variables to
+    /// another user.
     pub fn likely_variables(&self) -> Variables {
         if self.source == Source::Master || self.rights.drops_root() {
             return self.variables.clone();
@@ -155,7 +150,8 @@ impl Identity {
         let kong_variables = self.variables.clone().into_iter();
         let own_variables = process::utf8_variables(std::env::vars_os());
         if self.source == Source::LastMaster {
-            // This process wins, because the script that runs the boot gate may have newer values.
+            // The recorded values may be out of date. Kong's start script may be running this
+            // process, so its values win.
             kong_variables.chain(own_variables).collect()
         } else {
             own_variables.chain(kong_variables).collect()
@@ -198,6 +194,19 @@ impl Identity {
             )
         })
     }
+}
+
+/// The systemd unit that will start Kong: the unit of the last master, or else the one from Kong's
+/// package.
+fn find_unit_of_next_start(prefix: &Path, last_master: Option<&LastMaster>) -> Option<Unit> {
+    let recorded_name = last_master.and_then(|last| last.unit.as_deref());
+    if let Some(unit) = recorded_name.and_then(Unit::named) {
+        return Some(unit);
+    }
+    // The packaged unit exists even if another supervisor starts Kong, perhaps as another user. So
+    // it wins over the record of the last master only if systemd uses it.
+    let packaged = Unit::of(prefix, None)?;
+    (last_master.is_none() || packaged.is_in_use()).then_some(packaged)
 }
 
 /// The unit of the master, unless it is another user's. A deployment's unit may start Kong through

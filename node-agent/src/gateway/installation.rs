@@ -70,15 +70,7 @@ impl Installation {
             next += 1;
         }
 
-        let mut trees: Vec<PathBuf> = Vec::new();
-        for tree in places.iter().flat_map(|place| place.ancestors()) {
-            let is_tree = [MANIFEST, META]
-                .iter()
-                .any(|file| tree.join(file).is_file());
-            if is_tree && !trees.iter().any(|known| known == tree) {
-                trees.push(tree.to_owned());
-            }
-        }
+        let trees = find_trees_above(&places);
         Self { executables, trees }
     }
 
@@ -155,6 +147,20 @@ impl Installation {
     fn manifests(&self) -> impl Iterator<Item = PathBuf> {
         self.trees.iter().map(|tree| tree.join(MANIFEST))
     }
+}
+
+/// The LuaRocks trees that contain one of `places`, in that order and without duplicates.
+fn find_trees_above(places: &[PathBuf]) -> Vec<PathBuf> {
+    let mut trees: Vec<PathBuf> = Vec::new();
+    for tree in places.iter().flat_map(|place| place.ancestors()) {
+        let is_tree = [MANIFEST, META]
+            .iter()
+            .any(|file| tree.join(file).is_file());
+        if is_tree && !trees.iter().any(|known| known == tree) {
+            trees.push(tree.to_owned());
+        }
+    }
+    trees
 }
 
 /// The latest ctime of `file` and of the links on the way to it.

@@ -121,9 +121,7 @@ impl ProcessTree {
     /// Whether the master shuts down gracefully: no worker takes connections, and it has closed its
     /// listeners. A master whose workers crash keeps them open.
     pub fn is_quitting(&self) -> bool {
-        self.starting == 0
-            && self.serving().next().is_none()
-            && !has_listening_socket(self.master.pid)
+        self.starting == 0 && self.serving().next().is_none() && !may_be_listening(self.master.pid)
     }
 
     /// Whether workers take connections, and none is starting.
@@ -166,9 +164,9 @@ pub fn private_memory(pid: i32) -> Option<u64> {
     Some(pages.resident.saturating_sub(pages.shared) * procfs::page_size())
 }
 
-/// Whether the process has a listening TCP socket. The sockets of another user's process count as
-/// listening.
-fn has_listening_socket(pid: i32) -> bool {
+/// Whether the process has a listening TCP socket. Also true if its sockets cannot be read, as for
+/// the process of another user.
+fn may_be_listening(pid: i32) -> bool {
     let Ok(process) = Process::new(pid) else {
         return true;
     };
@@ -186,7 +184,7 @@ fn has_listening_socket(pid: i32) -> bool {
         .filter(|socket| socket.state == TcpState::Listen)
         .map(|socket| socket.inode)
         .collect();
-    // A process that is exiting has no descriptors, whatever ended it.
+    // Any exiting process has no descriptors, so an empty list does not show a graceful shutdown.
     open_files.is_empty()
         || open_files
             .iter()
@@ -218,8 +216,8 @@ fn find_master(prefix: &Path) -> Option<(Process, Rights)> {
     let from_pid_file = pid_file(prefix).and_then(|(_, pid)| Process::new(pid).ok());
     let verify =
         |process: Process| rights_as_master(&process, prefix).map(|rights| (process, rights));
-    // Search all processes too: the pid file may be lost, and the files of a Kong that counts as
-    // down may be deleted.
+    // If the pid file names no master, search all processes. The file may be lost, and mistaking a
+    // running Kong for a stopped one would let the agent delete files that it uses.
     from_pid_file
         .and_then(verify)
         .or_else(|| all_processes().find_map(verify))
@@ -282,7 +280,7 @@ fn children(master: &Process) -> Vec<Process> {
             .filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok())
             .collect();
     }
-    // Some kernels are built without that file.
+    // Some kernels are built without `/proc/PID/task/TID/children`.
     all_processes()
         .filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid()))
         .collect()

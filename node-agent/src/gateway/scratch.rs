@@ -149,8 +149,10 @@ impl Scratch {
     /// Runs a command that starts no Kong, such as `prepare`, with all the node's settings: the
     /// text `conf` and `environment`.
     ///
-    /// Such a command opens Kong's LMDB, and deletes it if another version made it. So a store
-    /// outside the prefix is replaced for the command, and named again in the rendered files.
+    /// Such a command opens Kong's LMDB database, and deletes it if another version of Kong created
+    /// it. So if the node's LMDB has an absolute path, the command gets a temporary one instead.
+    /// Afterwards, the node's path is written back into the rendered files, so that they can be
+    /// compared with the real ones.
     ///
     /// # Errors
     /// `SCRATCH_FAILED`, and those of [`Cli::run`].
@@ -162,19 +164,11 @@ impl Scratch {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        // Redirect an absolute LMDB path. A relative one is inside the scratch prefix anyway.
-        let variable = effective::variable(LMDB_PATH_KEY);
-        let node_lmdb = environment
-            .get(&variable)
-            .or(cli.variables.get(&variable))
-            .cloned();
-        let node_lmdb = node_lmdb
-            .or_else(|| KongConf::parse(conf).ok()?.get(LMDB_PATH_KEY))
-            .filter(|path| path.starts_with('/'));
+        let node_lmdb = find_absolute_lmdb_path(cli, conf, environment);
         let scratch_lmdb = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
         if node_lmdb.is_some() {
-            environment.insert(variable, scratch_lmdb.clone());
+            environment.insert(effective::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
         }
 
         let file = self.write("kong.conf", conf)?;
@@ -231,6 +225,16 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         kill_all(&self.prefix());
     }
+}
+
+/// The node's LMDB path, if it is absolute. A relative one stays inside the scratch prefix.
+fn find_absolute_lmdb_path(cli: &Cli, conf: &[u8], environment: &Environment) -> Option<String> {
+    let variable = effective::variable(LMDB_PATH_KEY);
+    let path = match environment.get(&variable).or(cli.variables.get(&variable)) {
+        Some(path) => path.clone(),
+        None => KongConf::parse(conf).ok()?.get(LMDB_PATH_KEY)?,
+    };
+    path.starts_with('/').then_some(path)
 }
 
 /// Deletes the scratch prefixes that a killed agent left behind, with their processes. Deletes only

@@ -1,4 +1,8 @@
 //! Reads what a comparison of plugin configurations needs, and asks Kong's validator.
+//!
+//! kctl compares the configurations that a user wants with the plugin *entities* that Kong has
+//! stored. An entity may be limited to *objects*: a service, route, consumer or consumer group.
+//! `base` is the URL prefix of the workspace, which is empty in open-source Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +17,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{
-    AdminApi, DEFAULT_WORKSPACE, bad_response, error_excerpt, parse_response, percent_encode,
-    workspace_path,
+    AdminApi, DEFAULT_WORKSPACE, NO_WORKSPACE, bad_response, error_excerpt, parse_response,
+    percent_encode, workspace_path,
 };
 
 impl AdminApi {
@@ -70,7 +74,7 @@ impl AdminApi {
         let mut scope = entity.as_object().map(live_scope).unwrap_or_default();
         for kind in ScopeKind::ALL {
             if let Some(id) = scope.get(kind)
-                && let Ok(Some(name)) = self.name_of("", kind.as_str(), id).await
+                && let Ok(Some(name)) = self.name_of(NO_WORKSPACE, kind.as_str(), id).await
             {
                 scope.set(kind, Some(name));
             }

@@ -161,7 +161,7 @@ impl AdminApi {
         let Some(database) = &self.database else {
             return Ok(());
         };
-        // Both only read, so they can be dropped.
+        // Both branches only read, so cancelling the slower one is safe.
         tokio::select! {
             biased;
             result = self.query_status(database) => result,
@@ -184,7 +184,8 @@ impl AdminApi {
             .then(|| database.record(OutageKind::Hangs))
     }
 
-    /// Awaits the answer to a request, and names the database if it is why Kong fails.
+    /// Awaits `request`. If a database outage makes it fail or hang, returns `DATABASE_UNREACHABLE`
+    /// instead of its result.
     pub(super) async fn unless_database_fails(
         &self,
         method: &Method,
@@ -195,12 +196,12 @@ impl AdminApi {
         };
         let asked_at = Instant::now();
         let hang = async {
-            // A connection from Kong's pool passes Kong's check even if the database hangs. Each
-            // check uses one such connection up, so repeat it.
+            // While the database hangs, `/status` still succeeds if Kong has a pooled connection
+            // left. Each request uses one up, so keep asking.
             while self.watch_for_hang(database).await.is_ok() {}
             database.last_outage.ongoing()
         };
-        // A write is not given up early: Kong may still make it.
+        // Only a GET is abandoned when the database hangs. Kong may still carry out a write.
         let response = tokio::select! {
             biased;
             response = request => response,
@@ -216,7 +217,10 @@ impl AdminApi {
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => {}
             _ => return response,
         }
-        database.last_outage.since(asked_at).map_or(response, Err)
+        match database.last_outage.since(asked_at) {
+            Some(outage) => Err(outage),
+            None => response,
+        }
     }
 
     async fn query_status(&self, database: &Database) -> Result<(), Failure> {
@@ -230,9 +234,10 @@ impl AdminApi {
 
     /// Detects a hanging database while another request waits for it.
     ///
-    /// Each round sends one request that needs the database, and one that does not. The function
-    /// returns with the first answer of the former kind, or fails after [`ROUNDS`] rounds in which
-    /// only the latter was answered. So slow workers are not taken for an outage.
+    /// Each round requests `/status`, which needs the database, and sends a simple request that
+    /// does not. The first answer to `/status` decides. Without one, the database hangs once the
+    /// simple request has been answered in [`ROUNDS`] rounds. Rounds without any answer do not
+    /// count, so slow workers are not mistaken for an outage.
     async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
         // Wait first, so that a fast request costs nothing extra.
         sleep(ROUND).await;
@@ -249,7 +254,11 @@ impl AdminApi {
             tokio::select! {
                 biased;
                 Some(result) = status_requests.next() => return result,
-                workers_answer = round => rounds += usize::from(workers_answer),
+                have_workers_answered = round => {
+                    if have_workers_answered {
+                        rounds += 1;
+                    }
+                }
             }
         }
         Err(database.record(OutageKind::Hangs))

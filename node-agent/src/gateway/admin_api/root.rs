@@ -18,12 +18,13 @@ pub struct Root {
     pub version: String,
     /// Loaded plugins with the version that Kong read from the handler.
     pub available: BTreeMap<String, Option<String>>,
-    /// Names that any entity of the datastore uses.
+    /// The plugins that have at least one configuration. Kong calls them "enabled".
     pub enabled: BTreeSet<String>,
     /// `plugins` and `lua_package_path` as the answering worker was started with.
     pub configured_plugins: Option<Vec<String>>,
     pub lua_package_path: Option<String>,
-    /// The prepared list, where Kong does not tell `configured_plugins`.
+    /// The list from the last `kong prepare`. It stands in for `configured_plugins` if `GET /` is
+    /// unusable.
     pub(super) prepared_plugins: Option<Vec<String>>,
 }
 
@@ -46,8 +47,8 @@ impl Root {
     }
 }
 
-/// Marks a node whose `GET /` may answer 500 although nothing is wrong. In Kong 3.9, the worker
-/// that runs a plugin server cannot encode that answer.
+/// Marks a node on which Kong starts a plugin server. There, `GET /` may answer 500 although
+/// nothing is wrong: in Kong 3.9, the worker that runs the server cannot encode the answer.
 #[derive(Clone, Debug)]
 pub(super) struct RootWorkaround {
     /// This version has the fault. kctl does not even try, because Kong would log an error each

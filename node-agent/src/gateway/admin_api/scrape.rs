@@ -77,23 +77,20 @@ fn may_be_relevant(start: &[u8]) -> bool {
         .any(|name| start.starts_with(name) || name.starts_with(start))
 }
 
-/// The first digit of the status code, and the counter's value.
+/// Parses a line such as `kong_http_status{route="r",code="503"} 7`. Returns the first ASCII digit
+/// of the label `code`, if there is one, and the value.
 fn parse_counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
-    let start = COUNTERS
+    let mut rest = COUNTERS
         .into_iter()
         .find_map(|name| line.strip_prefix(name))?;
-    let mut rest = start;
     let mut status_class = None;
-    // Each round consumes one label, `name="value"`.
+    // Each round consumes one label, `name="value"`, with the comma before it.
     loop {
-        rest = match rest {
-            [b'}', after @ ..] => return Some((status_class, parse_count(after)?)),
-            [b',', after @ ..] => after,
-            other => other,
-        };
-        if rest.first() == Some(&b'}') {
-            continue;
+        rest = rest.strip_prefix(b",").unwrap_or(rest);
+        if let Some(after_labels) = rest.strip_prefix(b"}") {
+            return Some((status_class, parse_count(after_labels)?));
         }
+
         let at = rest.iter().position(|b| *b == b'=')?;
         let (name, [b'=', b'"', after @ ..]) = rest.split_at(at) else {
             return None;

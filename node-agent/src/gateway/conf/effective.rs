@@ -72,19 +72,19 @@ impl EnvironmentCache {
         self.inferred.lock().overridden.clone()
     }
 
-    /// Records whether the inferred settings come only from variables that are missing in
-    /// `start_variables`.
+    /// Updates [`Self::is_hidden`]. `start_variables` are the variables of Kong that the agent can
+    /// see.
     pub fn record_visibility(&self, start_variables: &Variables) {
         let mut inferred = self.inferred.lock();
         let is_any_visible = inferred
             .keys
             .iter()
             .any(|key| start_variables.contains_key(&variable(key)));
-        inferred.hidden = !is_any_visible
-            && inferred
-                .keys
-                .iter()
-                .any(|key| !SET_BY_START.contains(&key.as_str()));
+        let needs_variables = inferred
+            .keys
+            .iter()
+            .any(|key| !SET_BY_START.contains(&key.as_str()));
+        inferred.hidden = needs_variables && !is_any_visible;
     }
 
     /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of
@@ -205,10 +205,12 @@ impl Renderer<'_> {
             return Ok((guess, files));
         }
 
-        // Whatever differs without any variables must have come from one.
+        // The guess was wrong. Render without any variables: each setting that differs then must
+        // have come from a variable. With an empty guess, the first run has done that already.
         if !guess.is_empty() {
             (keys, _) = self.render(text, &Environment::new(), prepared).await?;
         }
+        // Confirm that passing these settings as variables removes all differences.
         let (unexplained, files) = self
             .render(text, &prepared.as_environment(&keys), prepared)
             .await?;
@@ -258,8 +260,8 @@ impl Renderer<'_> {
         let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
         differences.retain(|key| !managed_keys.contains(key));
 
-        // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds
-        // are in both.
+        // The variable `LUA_PATH` leaves no trace in `.kong_env`, only in nginx's configuration.
+        // Ignore the entries that Kong's executable adds itself, which the scratch prefix has too.
         let added_by_command =
             kong_env::extra_lua_path_entries(&scratch_prefix, rendered.lua_path());
         if kong_env::extra_lua_path_entries(prefix, prepared.lua_path())

@@ -132,8 +132,8 @@ impl ConfFile {
             return Ok(());
         };
         let kong = kong();
-        // If Kong's user is only a guess, accept a file that only root reads. The boot gate must
-        // edit it before Kong starts, even if it cannot test it.
+        // Skip the check if Kong's user is only a guess, and no link of another user leads here.
+        // The agent may have to edit a file that only root can read before Kong starts.
         if kong.source == Source::Guess && !place.has_foreign_link() {
             return Ok(());
         }
@@ -280,9 +280,9 @@ impl ConfFile {
             }
             return Place::to_change(&self.target).map_err(|e| self.write_failure(&e));
         };
-        // Kong's package gives root's links to Kong's user, so such a link must be followed to a
-        // real kong.conf. That is safe, because this user cannot make another file of root look
-        // like one.
+        // A link that Kong's user owns could point root at any file, so check who may write the
+        // target. A file that is clearly a kong.conf is exempt: Kong's package hands root's links
+        // over to Kong's user, who cannot make another file of root look like a kong.conf.
         if !self.is_clearly_kongs() {
             place
                 .check_writable()

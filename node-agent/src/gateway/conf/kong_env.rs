@@ -401,11 +401,15 @@ impl KongEnv {
             .flat_map(|(_, value)| value.split(','))
             .map(|item| Path::new(item.trim()))
             .filter(|path| path.is_absolute())
-            .all(|path| match fs::metadata(path) {
-                Ok(file) => !file.is_file() || changed_at(&file) <= self.modified,
-                // Kong also names files of its own in the prefix that it never had to create.
-                Err(_) => path.starts_with(prefix),
-            })
+            .all(|path| self.is_unchanged_since_prepare(path, prefix))
+    }
+
+    fn is_unchanged_since_prepare(&self, path: &Path, prefix: &Path) -> bool {
+        match fs::metadata(path) {
+            Ok(file) => !file.is_file() || changed_at(&file) <= self.modified,
+            // A missing file in the prefix is normal: Kong names files there that it never creates.
+            Err(_) => path.starts_with(prefix),
+        }
     }
 
     /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`.

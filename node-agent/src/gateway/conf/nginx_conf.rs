@@ -29,7 +29,7 @@ pub fn parse(text: &str) -> Vec<Directive> {
     let mut context = Vec::new();
     let mut words = Vec::<String>::new();
     let mut at = 0;
-    let mut start = 0;
+    let mut directive_start = 0;
 
     while let Some(&byte) = text.as_bytes().get(at) {
         let rest = &text[at..];
@@ -56,14 +56,14 @@ pub fn parse(text: &str) -> Vec<Directive> {
                     context: outer_blocks,
                     name,
                     args: std::mem::take(&mut words),
-                    span: start..at + length,
+                    span: directive_start..at + length,
                 });
                 length
             }
             _ if byte.is_ascii_whitespace() => 1,
             _ => {
                 if words.is_empty() {
-                    start = at;
+                    directive_start = at;
                 }
                 let (word, length) = read_word(rest);
                 words.push(word.to_owned());
@@ -125,19 +125,29 @@ fn lua_block_length(text: &str) -> usize {
     let mut depth = 0;
     while let Some(next) = text[at..].chars().next() {
         let rest = &text[at..];
-        depth += i32::from(next == '{') - i32::from(next == '}');
-        at += match (next, rest.strip_prefix("--")) {
-            (_, Some(comment)) => {
-                2 + long_bracket_length(comment).unwrap_or_else(|| length_through(comment, "\n"))
-            }
-            ('"' | '\'', _) => string_length(rest),
-            _ => long_bracket_length(rest).unwrap_or(next.len_utf8()),
-        };
+        match next {
+            '{' => depth += 1,
+            '}' => depth -= 1,
+            _ => {}
+        }
+        at += lua_string_or_comment_length(rest).unwrap_or(next.len_utf8());
         if depth == 0 {
             break;
         }
     }
     at
+}
+
+/// Length of the Lua string or comment that `text` begins with, if it begins with one.
+fn lua_string_or_comment_length(text: &str) -> Option<usize> {
+    if let Some(comment) = text.strip_prefix("--") {
+        let length = long_bracket_length(comment).unwrap_or_else(|| length_through(comment, "\n"));
+        return Some("--".len() + length);
+    }
+    if text.starts_with(['"', '\'']) {
+        return Some(string_length(text));
+    }
+    long_bracket_length(text)
 }
 
 /// Length of the `[==[ … ]==]` that `text` begins with.

@@ -63,7 +63,8 @@ impl DeclarativeFile {
             target,
             metadata,
         };
-        // Kong's user can name any YAML file of root in Kong's settings.
+        // Kong's user could point Kong's settings at any YAML file of root. Edit the file only if
+        // it is clearly a declarative configuration.
         if !file.text.contains("_format_version") {
             return Err(invalid(
                 file.place(),
@@ -94,7 +95,8 @@ impl DeclarativeFile {
         }
     }
 
-    /// Does everything for a replacement that can fail for lack of room or rights.
+    /// Writes `text` to a temporary file beside this one, and backs the original up. A lack of disk
+    /// space or rights shows here, before the commit.
     pub fn stage(&self, text: &str) -> Result<StagedFile<'_>, Failure> {
         let staged = StagedFile {
             file: self,

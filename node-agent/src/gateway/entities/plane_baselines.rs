@@ -26,6 +26,7 @@ struct Baseline {
 }
 
 impl PlaneBaselines {
+    /// The baseline of the data plane, if it still reports the recorded hash.
     fn baseline(&self, plane: &DataPlane) -> Option<&Baseline> {
         self.0
             .get(&plane.id)
@@ -41,23 +42,23 @@ impl PlaneBaselines {
     /// The baselines to record before a write. `entities` is the digest of the control plane's
     /// entities.
     pub fn before_write(&self, planes: &[DataPlane], entities: String) -> Self {
-        let baseline = |plane: &DataPlane| match self.baseline(plane) {
-            Some(known) if self.is_up_to_date(plane) => known.clone(),
-            _ => Baseline {
-                config_hash: plane.config_hash.clone(),
-                entities: plane.incompatible.is_none().then(|| entities.clone()),
-            },
-        };
-        Self(
-            planes
-                .iter()
-                .map(|plane| (plane.id.clone(), baseline(plane)))
-                .collect(),
-        )
+        let mut baselines = BTreeMap::new();
+        for plane in planes {
+            let baseline = match self.baseline(plane) {
+                // Keep this record: the data plane may still lack an earlier write.
+                Some(recorded) if self.is_up_to_date(plane) => recorded.clone(),
+                _ => Baseline {
+                    config_hash: plane.config_hash.clone(),
+                    entities: plane.incompatible.is_none().then(|| entities.clone()),
+                },
+            };
+            baselines.insert(plane.id.clone(), baseline);
+        }
+        Self(baselines)
     }
 
-    /// The data planes that do not run `entities`. Those that are not connected can still serve
-    /// requests.
+    /// The data planes that do not run the entities with the digest `entities`. That includes
+    /// disconnected ones, because they can still serve requests.
     pub fn late(&self, mut planes: Vec<DataPlane>, entities: String) -> Vec<LatePlane> {
         planes.retain(|plane| {
             match self
@@ -108,10 +109,12 @@ mod tests {
 
     #[test]
     fn a_data_plane_is_late_until_it_moves_or_the_write_is_undone() {
+        // The hash "1" stands for the entities "old". Another hash shows that the write arrived.
         let baselines = PlaneBaselines::default().before_write(&[plane("1")], "old".into());
         assert!(is_late(&baselines, plane("1"), "new"));
         assert!(!is_late(&baselines, plane("2"), "new"));
 
+        // A second write keeps that baseline, so returning to "old" makes the data plane current.
         let baselines = baselines.before_write(&[plane("1")], "new".into());
         assert!(is_late(&baselines, plane("1"), "newer"));
         assert!(!is_late(&baselines, plane("1"), "old"));

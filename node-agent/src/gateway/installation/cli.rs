@@ -176,7 +176,8 @@ impl Cli {
         }
         match tokio::time::timeout(limit, wait(child)).await {
             Ok(Ok(output)) => {
-                // Its daemon, if it started one, is in a session of its own.
+                // The command has ended, so its process group need not be killed. A Kong that it
+                // has started runs in a session of its own.
                 group.detach();
                 Ok(output)
             }
@@ -283,7 +284,8 @@ impl Cli {
 fn loosen_umask() {
     let usual = Mode::from_raw_mode(0o022);
     // `umask` returns the former mask, and there is no other call that reads it.
-    umask(umask(usual) & usual);
+    let previous = umask(usual);
+    umask(previous & usual);
 }
 
 fn default_directory() -> &'static Path {

@@ -113,6 +113,8 @@ impl Migrations<'_> {
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + self.limit;
         let is_planned = |name: &String| self.planned.contains(name);
+        // `up` may return while another node still migrates, so repeat until the list shows nothing
+        // new.
         loop {
             let due = self.list().await?;
             if let Some(others) = describe(&due.new, |name| !is_planned(name)) {
@@ -168,13 +170,15 @@ impl Migrations<'_> {
         }
     }
 
-    /// Returns an error in the middle of an upgrade of Kong.
+    /// Fails if Kong's core or a bundled plugin has migrations left, as during an upgrade of Kong.
     fn ensure_kong_is_migrated(&self, due: &DueMigrations) -> Result<(), Failure> {
         let custom = custom_plugins(self.conf, &self.dialect)?;
-        for (names, command) in [(&due.pending, "finish"), (&due.new, "up")] {
-            if let Some(description) = describe(names, |name| !custom.contains(name)) {
-                return Err(foreign_migrations_failure(&description, command));
-            }
+        let comes_with_kong = |name: &String| !custom.contains(name);
+        if let Some(pending) = describe(&due.pending, comes_with_kong) {
+            return Err(foreign_migrations_failure(&pending, "finish"));
+        }
+        if let Some(new) = describe(&due.new, comes_with_kong) {
+            return Err(foreign_migrations_failure(&new, "up"));
         }
         Ok(())
     }

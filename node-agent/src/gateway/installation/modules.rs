@@ -1,4 +1,7 @@
 //! Lists the modules on Kong's own search path, and separates Kong's from those that people added.
+//!
+//! A module is *shipped* if it came with Kong's installation. A *rock* is a LuaRocks package, and a
+//! *root* is a directory that Lua searches for modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -104,23 +107,26 @@ fn select_in_root(
         .collect();
     // A module without a rock counts as Kong's, unless a plugin was copied here by hand. People who
     // do that copy libraries too.
-    let has_copies = custom_plugins
+    let has_hand_copied_plugin = custom_plugins
         .iter()
         .any(|plugin| !rock_modules.contains_key(handler_of(plugin).as_str()));
 
-    modules
-        .iter()
-        .filter(|module| match plugin_of(module) {
+    let mut shipped = Vec::new();
+    for module in modules {
+        let is_shipped = match plugin_of(module) {
             Some(plugin) if dialect.bundles(plugin) => true,
             Some(plugin) if custom_plugins.contains(plugin) => false,
             _ if known_kong.has_module(module) => true,
-            _ => rock_modules
-                .get(module.as_str())
-                .copied()
-                .unwrap_or(!has_copies),
-        })
-        .cloned()
-        .collect()
+            _ => match rock_modules.get(module.as_str()) {
+                Some(is_rock_shipped) => *is_rock_shipped,
+                None => !has_hand_copied_plugin,
+            },
+        };
+        if is_shipped {
+            shipped.push(module.clone());
+        }
+    }
+    shipped
 }
 
 fn handler_of(plugin: &str) -> String {

@@ -31,6 +31,7 @@ const JSON_KEYS: [&str; 4] = [
     r#""status": "#,
     r#""status": ""#,
 ];
+const STATUS_DIGITS: usize = 3;
 /// The search gives a line up after it has tried so many possible ends of values.
 const MAX_TRIES: usize = 2_000;
 /// Characters that nginx escapes in values. In a separator, they fix the position of a field.
@@ -58,6 +59,20 @@ pub struct Response {
     pub was_proxied: Option<bool>,
     /// Where the time begins in the line; 0 if the format does not say.
     time_at: usize,
+}
+
+impl Response {
+    /// Stores what a field says about the request. `value` begins at byte `start` of the line.
+    fn record_field(&mut self, kind: FieldKind, value: &[u8], start: usize) {
+        match kind {
+            FieldKind::Status => self.status.copy_from_slice(value),
+            FieldKind::UpstreamStatus => {
+                self.was_proxied = Some(value.first().is_some_and(u8::is_ascii_digit));
+            }
+            FieldKind::Time => self.time_at = start,
+            FieldKind::Numbers | FieldKind::Words | FieldKind::Text | FieldKind::Unknown => {}
+        }
+    }
 }
 
 /// The formats that the lines of a log may have: the configured one, or several guesses.
@@ -192,7 +207,7 @@ impl FieldKind {
     /// Whether nginx can write `value` for a variable of this kind.
     fn allows(self, value: &[u8]) -> bool {
         match self {
-            Self::Status => value.len() == 3 && value.iter().all(u8::is_ascii_digit),
+            Self::Status => value.len() == STATUS_DIGITS && value.iter().all(u8::is_ascii_digit),
             Self::Time => TIME_LAYOUTS
                 .iter()
                 .any(|layout| layout.length == value.len()),
@@ -255,10 +270,11 @@ fn can_merge((kind, separator): (FieldKind, &str), next: FieldKind) -> bool {
     kind == FieldKind::Text && next == FieldKind::Text && !separator.contains(ESCAPED_CHARS)
 }
 
-/// The index of the variable after which matching can stop, if values are escaped.
+/// The index of the variable after which matching can stop, if nginx escapes values.
 ///
-/// Nothing behind a quotation mark or a tab can move the variables before it. So this is the first
-/// variable with such a separator, from the last extracted one on.
+/// An escaped value has no quotation mark or tab, so a separator with such a character can match at
+/// only one place. Text after it cannot change how the text before it is split. Matching therefore
+/// stops at the first such separator after the last extracted variable.
 fn find_last_needed(variables: &[(FieldKind, &str)]) -> Option<usize> {
     let last_extracted = variables
         .iter()
@@ -305,6 +321,18 @@ impl Format {
             fields,
             covers_whole_line: false,
             is_escaped: true,
+        }
+    }
+
+    /// The greatest length that the value of `field` can have at the beginning of `text`.
+    fn max_value_length(&self, field: &Field, text: &[u8]) -> usize {
+        match field.kind {
+            FieldKind::Status => text.len().min(STATUS_DIGITS),
+            // A guessed format takes the first occurrence of its key.
+            FieldKind::Unknown => field.separator.find(text).unwrap_or(0),
+            // An escaped value has no bare quotation mark or tab.
+            _ if self.is_escaped => memchr::memchr2(b'"', b'\t', text).unwrap_or(text.len()),
+            _ => text.len(),
         }
     }
 
@@ -368,7 +396,7 @@ impl Search<'_> {
     ) -> Result<(), Ambiguous> {
         let format = self.format;
         let rest = &self.line[start..];
-        let Some(Field { kind, separator }) = format.fields.get(index) else {
+        let Some(field) = format.fields.get(index) else {
             // All fields have matched.
             if rest.is_empty() || !format.covers_whole_line {
                 self.record_match(response)?;
@@ -376,15 +404,8 @@ impl Search<'_> {
             return Ok(());
         };
 
-        // Bound the length of the value.
-        let max_length = match kind {
-            FieldKind::Status => rest.len().min(response.status.len()),
-            // A guessed format takes the first occurrence of its key.
-            FieldKind::Unknown => separator.find(rest).unwrap_or(0),
-            // An escaped value has no bare quotation mark or tab.
-            _ if format.is_escaped => memchr::memchr2(b'"', b'\t', rest).unwrap_or(rest.len()),
-            _ => rest.len(),
-        };
+        let Field { kind, separator } = field;
+        let max_length = format.max_value_length(field, rest);
         let separator_length = separator.needle().len();
         // A variable at the very end of the format takes all that it can.
         let ends_format = separator_length == 0 && index + 1 == format.fields.len();
@@ -404,14 +425,7 @@ impl Search<'_> {
                 continue;
             }
 
-            match kind {
-                FieldKind::Status => response.status.copy_from_slice(value),
-                FieldKind::UpstreamStatus => {
-                    response.was_proxied = Some(value.first().is_some_and(u8::is_ascii_digit))
-                }
-                FieldKind::Time => response.time_at = start,
-                FieldKind::Numbers | FieldKind::Words | FieldKind::Text | FieldKind::Unknown => {}
-            }
+            response.record_field(*kind, value, start);
             self.match_from(index + 1, start + value.len() + separator_length, response)?;
         }
         Ok(())

@@ -320,6 +320,7 @@ mod tests {
                     2026/11/21 00:00:10 [error] 1#0: c\n";
         let count_after =
             |idle_seconds| recent_entries(text, Duration::from_secs(idle_seconds)).count();
+        // The entries were written 130, 30 and 0 seconds before the log became idle.
         assert_eq!(count_after(0), 2);
         assert_eq!(count_after(40), 1);
         assert_eq!(count_after(61), 0);

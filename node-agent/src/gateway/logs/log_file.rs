@@ -88,7 +88,7 @@ impl LogFile {
     /// The next whole lines, at most `limit` bytes of each file.
     pub fn read(&mut self, limit: u64) -> Vec<u8> {
         let mut text = Vec::new();
-        self.cursors()
+        self.refresh_cursors()
             .for_each(|cursor| cursor.read(limit, &mut text));
         text
     }
@@ -96,7 +96,7 @@ impl LogFile {
     /// Leaves at most `keep` bytes of each file unread; returns the number of skipped bytes.
     pub fn skip(&mut self, keep: u64) -> u64 {
         let mut total = 0;
-        for cursor in self.cursors() {
+        for cursor in self.refresh_cursors() {
             let skipped = cursor.unread_bytes().saturating_sub(keep);
             cursor.offset += skipped;
             total += skipped;
@@ -105,8 +105,8 @@ impl LogFile {
     }
 
     /// Detects a rotation, and returns the files to read, oldest first.
-    fn cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
-        // An open file keeps its disk space after it is deleted.
+    fn refresh_cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
+        // Close a rotated file once it is deleted and fully read, to free its disk space.
         self.rotated.take_if(|old| {
             old.unread_bytes() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0)
         });
@@ -133,8 +133,8 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
     if tree.rights.user != 0 {
         return Some(path).filter(|path| !tree.rights.is_denied(path));
     }
-    // Root's master writes through a link of Kong's user even to a file that this user may not
-    // read.
+    // A master that runs as root follows a link of Kong's user to any file. Return the link's
+    // target, which is the file that Kong writes.
     match Place::resolve(&path) {
         Ok(place) if place.has_foreign_link() => Some(place.real_path()),
         _ => Some(path),

@@ -18,7 +18,7 @@ const MASTER: i32 = 7;
 const TIME: &str = "2026/11/21 00:42:05";
 
 /// Entries that one of the readers reacts to, without their time.
-const MEANINGFUL: &[&str] = &[
+const RECOGNISED_ENTRIES: &[&str] = &[
     "[emerg] 7#0: bind() to 0.0.0.0:80 failed",
     "[error] 7#0: init_by_lua error: x plugin is in use but not enabled",
     "[error] 8#0: init_worker_by_lua error: boom",
@@ -82,11 +82,13 @@ const STACK: &str = "\nstack traceback:\n\t/k/kong/plugins/moody/handler.lua:2: 
 
 /// One line of client text: a mix of whole entries, tails of entries, separators and any bytes.
 fn client_text() -> impl Strategy<Value = Vec<u8>> {
-    let tail_of =
-        |(entry, skipped): (&str, usize)| entry.splitn(skipped + 1, ' ').last().unwrap().into();
+    // An entry without its first words.
+    let tail_of = |(entry, skipped_words): (&str, usize)| {
+        entry.splitn(skipped_words + 1, ' ').last().unwrap().into()
+    };
     let part = prop_oneof![
-        select(MEANINGFUL).prop_map(|entry| format!("{TIME} {entry}").into_bytes()),
-        (select(MEANINGFUL), 0..7_usize).prop_map(tail_of),
+        select(RECOGNISED_ENTRIES).prop_map(|entry| format!("{TIME} {entry}").into_bytes()),
+        (select(RECOGNISED_ENTRIES), 0..7_usize).prop_map(tail_of),
         select(SEPARATORS).prop_map(Vec::from),
         // Any bytes above the line break.
         prop::collection::vec(b'\n' + 1.., 0..6),
@@ -246,7 +248,7 @@ fn access_line((escape, format): (&str, &str), sent: &[Vec<u8>; 3]) -> Vec<u8> {
 
 #[test]
 fn each_meaningful_entry_is_recognised() {
-    for entry in MEANINGFUL {
+    for entry in RECOGNISED_ENTRIES {
         assert_ne!(
             read_log(b"", entry),
             read_log(b"", "[error] 7#0: nothing"),
@@ -261,12 +263,14 @@ proptest! {
     #[test]
     fn client_text_without_line_breaks_changes_no_conclusion(
         template in select(TEMPLATES),
-        neighbour in select(MEANINGFUL),
+        neighbour in select(RECOGNISED_ENTRIES),
         mut sent in [client_text(), client_text(), client_text(), client_text()],
         (padded, padding) in (0..4_usize, padding()),
     ) {
+        // The client controls four places of the entry. One of them gets the padding.
         sent[padded].extend(padding);
-        let entry = error_entry(template, &sent[0], [&sent[1], &sent[2], &sent[3]]);
+        let [quoted, target, host, referrer] = &sent;
+        let entry = error_entry(template, quoted, [target, host, referrer]);
         assert_is_harmless(&entry, template, neighbour);
 
         // The whole entry counts as one about a request.
@@ -289,13 +293,13 @@ proptest! {
         let beginning = "[error] 8#0: *25 failed to run log_by_lua*: /k/kong/pdk/request.lua:9: ";
         let template = (beginning, STACK);
         let entry = error_entry(template, &quoted, [b"a", b"a", &referrer]);
-        assert_is_harmless(&entry, template, MEANINGFUL[0]);
+        assert_is_harmless(&entry, template, RECOGNISED_ENTRIES[0]);
     }
 
     #[test]
     fn line_breaks_in_a_decoded_path_begin_no_entry(
         template in select(TEMPLATES),
-        neighbour in select(MEANINGFUL),
+        neighbour in select(RECOGNISED_ENTRIES),
         lines in prop::collection::vec(client_text(), 2..4),
     ) {
         let path = lines.join(&b'\n');
@@ -308,7 +312,7 @@ proptest! {
     #[test]
     fn a_line_break_before_the_context_begins_no_entry(
         template in select(TEMPLATES),
-        neighbour in select(MEANINGFUL),
+        neighbour in select(RECOGNISED_ENTRIES),
         line in client_text(),
         padding in padding(),
     ) {

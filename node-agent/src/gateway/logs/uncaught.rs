@@ -57,8 +57,8 @@ impl InitLines {
     }
 }
 
-/// In other builds of Kong the line for errors is unknown, but not before this one. A plugin's own
-/// `init.lua` is rarely as long.
+/// For a build of Kong whose lines are unknown: the line that logs errors is at least this far into
+/// `init.lua`. A plugin's own `init.lua` is rarely that long.
 const EARLIEST_ACCESS_LINE: u32 = 200;
 
 /// An error of a plugin, with its place in the plugin's code and without data of the request.
@@ -198,14 +198,16 @@ fn parse_caught_error<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a s
         return None;
     }
     let (plugin, error) = text.strip_prefix('[')?.split_once("] ")?;
-    is_thrown(error, line, kong).then_some((plugin, error))
+    was_caught_by_kong(error, line, kong).then_some((plugin, error))
 }
 
-/// Whether Kong has caught the `error` that is logged with this `line` of `init.lua`.
+/// Whether `error` is one that a plugin raised and Kong caught, rather than text that the plugin
+/// logged. `line` is the line of `init.lua` that the entry names.
 ///
-/// A plugin's tail call `return kong.log.err(…)` looks the same, but has the line that called the
-/// plugin. Other builds of Kong have other lines, so the form of the error counts too.
-fn is_thrown(error: &str, line: u32, kong: KongVersion) -> bool {
+/// If a plugin ends with the tail call `return kong.log.err(…)`, its entry names `init.lua` too,
+/// but with the line that calls plugins. Other builds of Kong have other lines, so an entry with an
+/// unknown line counts if its text looks like a Lua error.
+fn was_caught_by_kong(error: &str, line: u32, kong: KongVersion) -> bool {
     // nginx appends these words in the phases after `access`.
     let is_later_phase = [" while logging request", " from upstream", " to client"]
         .iter()
@@ -267,11 +269,14 @@ fn find_owner<'a>(
         return Some((plugin, &path[at..]));
     }
 
-    // `false` sorts first, so this prefers the module of the named plugin.
-    let module = modules
+    let candidates: Vec<&Module> = modules
         .iter()
         .filter(|module| module.is_logged_as(path))
-        .min_by_key(|module| Some(&*module.plugin) != named_plugin)?;
+        .collect();
+    let of_named_plugin = candidates
+        .iter()
+        .find(|module| Some(module.plugin.as_str()) == named_plugin);
+    let module = of_named_plugin.or(candidates.first()).copied()?;
     Some((&module.plugin, &module.path))
 }
 

@@ -169,7 +169,7 @@ pub async fn find_outages(
     directory: &Path,
 ) -> Vec<Outage> {
     let servers = of(prepared);
-    // A control plane only runs the queries.
+    // Kong's control plane starts no server. It only runs their query commands.
     if servers.is_empty() || prepared.role() == KongRole::ControlPlane {
         return Vec::new();
     }
@@ -182,9 +182,13 @@ pub async fn find_outages(
         let is_dead = is_dead(&directory.join(&socket)).await;
         let problem = match (&managed_server, exits.get(&name)) {
             (Some(managed_server), _) if is_dead => {
-                let exit = Some(managed_server.exits())
-                    .filter(|exit| Timestamp::now().since(exit.at) < RECENT_MS);
-                let cause = exit.map_or("does not listen".to_owned(), |exit| exit.last);
+                let exits = managed_server.exits();
+                let has_exited_recently = Timestamp::now().since(exits.at) < RECENT_MS;
+                let cause = if has_exited_recently {
+                    exits.last
+                } else {
+                    "does not listen".to_owned()
+                };
                 format!(
                     "{cause}; its output is in {}",
                     managed_server.log().display()

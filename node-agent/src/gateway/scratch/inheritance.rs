@@ -1,5 +1,5 @@
 //! Decides which settings of the node a scratch Kong gets. That is a second Kong which tests a
-//! change, and must not disturb the running one (I20).
+//! change, and must not disturb the running one (invariant I20 in ARCHITECTURE.md).
 //!
 //! It inherits only what is listed here: settings that affect how plugins load, and that start no
 //! program, open no port, write no file and contact no peer. Name servers and vaults are the
@@ -96,8 +96,9 @@ impl ScratchConfig {
             None => true,
             Some(key) if datastore.inherits(&key) => true,
             Some(key) if is_kong_setting(&key) => false,
-            // This is a plugin's variable, or a setting that kctl does not know. nginx's `env`
-            // directive and `{vault://env/…}` name the variables that plugins need.
+            // This is a plugin's variable, or a setting that kctl does not know. If its name
+            // suggests a host, file or the like, keep it only if an inherited setting refers to it,
+            // as nginx's `env` directive and `{vault://env/…}` do.
             Some(key) => !names_external_resource(&key) || settings_text.contains(name),
         });
         Self { conf, environment }

@@ -6,6 +6,9 @@
 //! rewrites or deletes each such directive.
 //!
 //! Kong's user can include any file, so call this module with Kong's rights.
+//!
+//! A *scratch Kong* is a second Kong in a temporary prefix, which tests a change before the running
+//! Kong gets it.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -187,6 +190,13 @@ fn names_external_resource(directive: &str) -> bool {
         || matches!(first, Some("exec"))
 }
 
+/// What to do with one directive.
+enum Rewrite {
+    Keep,
+    Delete,
+    Replace(String),
+}
+
 /// The state of one run of [`isolate`].
 struct Isolation<'a> {
     scratch: &'a Path,
@@ -207,55 +217,53 @@ impl Isolation<'_> {
         // Go backwards, so that a replacement does not move the spans that are still to do.
         for directive in nginx_conf::parse(&text).into_iter().rev() {
             let is_block = text[directive.span.clone()].ends_with('{');
-            if let Some(new) = self.rewrite_directive(&directive, is_block, depth) {
-                text.replace_range(directive.span, &new);
+            match self.rewrite_directive(&directive, is_block, depth) {
+                Rewrite::Keep => {}
+                Rewrite::Delete => text.replace_range(directive.span, ""),
+                Rewrite::Replace(new_text) => text.replace_range(directive.span, &new_text),
             }
         }
         text + "\n"
     }
 
-    /// The text that replaces `directive`: empty to delete it, `None` to keep it.
+    /// Decides how `directive` must change, so that it touches nothing of the running Kong.
     fn rewrite_directive(
         &mut self,
         directive: &Directive,
         is_block: bool,
         depth: usize,
-    ) -> Option<String> {
+    ) -> Rewrite {
         let name = directive.name.as_str();
-        let value = match name {
-            "include" => return Some(self.inline_include(directive.first(), depth)),
-            // Without a `listen`, nginx would open port 80. Another one does no harm.
+        let set_value = |value: &str| Rewrite::Replace(format!("{name} {value};"));
+        match name {
+            "include" => Rewrite::Replace(self.inline_include(directive.first(), depth)),
+            // A server whose `listen` is deleted would open port 80, so each gets a unix socket.
             "server" if directive.args.is_empty() => {
-                return Some(format!("server {{ listen unix:{};", self.allocate_path()));
+                Rewrite::Replace(format!("server {{ listen unix:{};", self.allocate_path()))
             }
-            "listen" => return self.rewrite_listen(directive),
-            // A member of an `upstream`.
-            "server" => return None,
-            "pid" => "pids/nginx.pid".to_owned(),
-            "daemon" | "master_process" => "on".to_owned(),
-            "worker_processes" => "1".to_owned(),
-            "error_log" => "logs/error.log notice".to_owned(),
-            "access_log" => "off".to_owned(),
-            "lmdb_environment_path" => "dbless.lmdb".to_owned(),
+            // With arguments, it is a member of an `upstream`.
+            "server" => Rewrite::Keep,
+            "listen" => self.rewrite_listen(directive),
+            "pid" => set_value("pids/nginx.pid"),
+            "daemon" | "master_process" => set_value("on"),
+            "worker_processes" => set_value("1"),
+            "error_log" => set_value("logs/error.log notice"),
+            "access_log" => set_value("off"),
+            "lmdb_environment_path" => set_value("dbless.lmdb"),
             _ if name.ends_with("_cache_path") || name.ends_with("_temp_path") => {
-                format!(
-                    "{} {}",
-                    self.allocate_path(),
-                    directive.args.get(1..)?.join(" ")
-                )
+                let path = self.allocate_path();
+                match directive.args.get(1..) {
+                    Some(options) => set_value(&format!("{path} {}", options.join(" "))),
+                    None => Rewrite::Keep,
+                }
             }
-            // Other modules' directives of these kinds are left out. The head of a block has to
-            // stay.
-            _ => {
-                let names_a_place = directive
-                    .args
-                    .iter()
-                    .any(|arg| arg.contains(['/', ':', '.']));
-                let must_delete = names_external_resource(name) && names_a_place && !is_block;
-                return must_delete.then(String::new);
+            // Delete any other directive that names a file or a peer. The head of a block stays,
+            // because its closing brace does.
+            _ if names_external_resource(name) && has_path_or_address(directive) && !is_block => {
+                Rewrite::Delete
             }
-        };
-        Some(format!("{name} {value};"))
+            _ => Rewrite::Keep,
+        }
     }
 
     fn inline_include(&mut self, pattern: &str, depth: usize) -> String {
@@ -274,20 +282,20 @@ impl Isolation<'_> {
     }
 
     /// Guards the scratch Kong's HTTP listeners with the secret, and deletes those of the node.
-    fn rewrite_listen(&self, directive: &Directive) -> Option<String> {
+    fn rewrite_listen(&self, directive: &Directive) -> Rewrite {
         let address = directive.first();
         if self.listeners.is_http(address) {
             let args = directive.args.join(" ");
-            return Some(format!("listen {args}; {}", self.secret.directive()));
+            return Rewrite::Replace(format!("listen {args}; {}", self.secret.directive()));
         }
 
         // The stream listener has no headers for a secret, but it has no routes either.
         let is_own_socket =
             Path::new(address.trim_start_matches("unix:")).starts_with(self.scratch);
         if address == self.listeners.stream || is_own_socket {
-            return None;
+            return Rewrite::Keep;
         }
-        Some(String::new())
+        Rewrite::Delete
     }
 
     /// A new path in the scratch prefix, for a socket or a directory.
@@ -295,6 +303,13 @@ impl Isolation<'_> {
         self.allocated_paths += 1;
         format!("{}/moved{}", self.scratch.display(), self.allocated_paths)
     }
+}
+
+fn has_path_or_address(directive: &Directive) -> bool {
+    directive
+        .args
+        .iter()
+        .any(|arg| arg.contains(['/', ':', '.']))
 }
 
 #[cfg(test)]

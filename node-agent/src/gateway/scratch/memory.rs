@@ -112,6 +112,7 @@ mod tests {
 
     #[test]
     fn the_page_cache_counts_as_room_in_both_versions() {
+        // cgroups v2: 100 bytes are unused, and the page cache has 50 + 150.
         let stat = (
             "memory.stat",
             "anon 600\nshmem 100\nactive_file 50\ninactive_file 150\n",
@@ -125,6 +126,7 @@ mod tests {
             None
         );
 
+        // cgroups v1: only the `total_…` keys count, so the page cache has 150.
         let stat = ("memory.stat", "inactive_file 7\ntotal_inactive_file 150\n");
         let version_1 = [
             ("memory.limit_in_bytes", "1000\n"),

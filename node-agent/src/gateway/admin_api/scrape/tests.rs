@@ -33,6 +33,10 @@ kong_http_status_total 100
 kong_latency_bucket{service="s1",route="r1",type="kong",le="00001.0"} 4
 "#;
 
+/// The sum of the counters of responses in each body, and the sum of those with a 5xx code.
+const TOTALS_SINCE_3: (u64, u64) = (3 + 12 + 4 + 1, 3 + 4 + 1);
+const TOTALS_BEFORE_3: (u64, u64) = (7 + 2, 2);
+
 /// The number of all responses in a body, and of those with 5xx.
 fn count_responses(text: &str) -> Option<(u64, u64)> {
     let mut scrape = Scrape::default();
@@ -44,8 +48,8 @@ fn count_responses(text: &str) -> Option<(u64, u64)> {
 
 #[test]
 fn counters_before_and_since_kong_3_are_read() {
-    assert_eq!(count_responses(SINCE_3), Some((20, 8)));
-    assert_eq!(count_responses(BEFORE_3), Some((9, 2)));
+    assert_eq!(count_responses(SINCE_3), Some(TOTALS_SINCE_3));
+    assert_eq!(count_responses(BEFORE_3), Some(TOTALS_BEFORE_3));
 }
 
 #[test]
@@ -119,7 +123,11 @@ proptest! {
         cuts in prop::collection::vec(0..SINCE_3.len(), 0..9),
         is_before_3 in any::<bool>(),
     ) {
-        let (text, expected) = if is_before_3 { (BEFORE_3, (9, 2)) } else { (SINCE_3, (20, 8)) };
+        let (text, expected) = if is_before_3 {
+            (BEFORE_3, TOTALS_BEFORE_3)
+        } else {
+            (SINCE_3, TOTALS_SINCE_3)
+        };
         let mut cuts: Vec<_> = cuts.into_iter().map(|cut| cut.min(text.len())).collect();
         cuts.extend([0, text.len()]);
         cuts.sort_unstable();

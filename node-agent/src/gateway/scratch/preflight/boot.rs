@@ -2,7 +2,7 @@
 //!
 //! 1. Choose free ports, and a secret that closes them to other local users.
 //! 2. If the node has nginx directives of its own, rewrite them so that they touch nothing of the
-//!    running Kong (I20).
+//!    running Kong (invariant I20 in ARCHITECTURE.md).
 //! 3. Run `kong start`, and wait for the Admin API.
 //! 4. Read the error log, save the plugins' schemas, and validate the existing configurations.
 
@@ -71,7 +71,10 @@ impl PreflightRunner<'_> {
             // The caller may tolerate a failed `init_worker`, so that must not hide a rejected
             // configuration.
             Err(failure) if failure.code == Code::CONFIG_BREAKS => Err(failure),
-            validation => init_failure.map_or(validation, Err),
+            validation => match init_failure {
+                Some(failure) => Err(failure),
+                None => validation,
+            },
         }
     }
 

@@ -64,7 +64,8 @@ impl PreflightRunner<'_> {
         scratch: &Scratch,
         config: &ScratchConfig,
     ) -> Result<Option<String>, Failure> {
-        // All nodes of a group run this at the same moment, so their clients come first.
+        // All nodes of a group run this at the same moment. A low priority keeps it from slowing
+        // down the requests of Kong's clients.
         let cli = Cli {
             has_low_priority: true,
             ..self.cli_without_variables()
@@ -122,7 +123,8 @@ impl PreflightRunner<'_> {
         mut parsed: ParseOutcome,
         obstacle: Failure,
     ) -> Result<Checked, Failure> {
-        // The command of Kong 3.9 fails at the first external plugin.
+        // In Kong 3.9, the command fails on any plugin that runs in a plugin server. Retry with
+        // only the Lua plugins.
         if matches!(parsed, ParseOutcome::PluginsRejected(_))
             && let Some(lua_only) = settings.without_external_plugins()
         {

@@ -181,11 +181,13 @@ impl Monitor {
     }
 
     /// Takes a sample, and checks Kong's database if the sample has errors. Plugins throw errors as
-    /// soon as the database is gone, and one error fails a change. So an outage must be known
-    /// first.
+    /// soon as the database is gone. Without this check, the new release would be blamed for them.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
         let sample = gateway.sample_traffic()?;
-        let is_watched = self.pace() >= Pace::Compared;
+        let is_watched = matches!(
+            self.pace(),
+            Pace::Compared | Pace::ChangedIdle | Pace::Changed
+        );
         let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
         let suspects_outage = !sample.errors.is_empty() || (is_watched && has_own_5xx);
         if suspects_outage && gateway.database_outage().is_none() {
@@ -206,8 +208,8 @@ impl Monitor {
         let answers = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
         let answers: Vec<_> = answers.into_iter().flatten().collect();
 
-        // Wait until the access log has the probes: Kong runs the plugins' log phase between its
-        // answer and that line. A failed probe is reported at once.
+        // Wait until the access log has the probes. Kong writes that line after the plugins' log
+        // phase, so errors of that phase are known by then. After a failed probe, sample only once.
         let deadline = Instant::now() + PROBE_COUNT_LIMIT;
         let has_failed = answers.iter().any(Result::is_err);
         if has_failed {

@@ -59,12 +59,13 @@ pub struct Recorder {
     watches: BTreeMap<PluginName, ActiveWatch>,
     /// Probes that are not in Kong's log yet. They will be subtracted from the traffic.
     pub uncounted_probes: u64,
-    /// Plugins that have just got a new release. Their watches take over its errors so far.
+    /// Plugins that have just got a new release. Their watches start with that release's errors.
     newly_loaded: BTreeSet<PluginName>,
-    /// The node had traffic before it was drained. Its load balancer may take seconds to send some
-    /// again.
+    /// The node had traffic before it left its load balancer. It does not count as idle after its
+    /// return, because the load balancer may take seconds to send requests again.
     was_busy_before_drain: bool,
-    /// The node had traffic before the reload. The new release may keep every request from ending.
+    /// The node had traffic before the reload. It does not count as idle if its log is silent
+    /// afterwards, because the new release may make every request hang.
     was_busy_before_reload: bool,
 
     // When to report.
@@ -79,11 +80,11 @@ pub struct Recorder {
 
     // The node and its database.
     /// The agent can count this Kong's requests.
-    is_counted: bool,
+    can_count_requests: bool,
     /// Hooks take the node out of its load balancer for a change.
-    drains: bool,
+    drains_for_changes: bool,
     /// A change restarts Kong.
-    restarts: bool,
+    restarts_for_changes: bool,
     lacks_database: bool,
     /// The latest outage of the database; see [`Self::reported_outage`].
     last_outage: Option<Failure>,
@@ -96,14 +97,14 @@ impl Recorder {
             .watches
             .values()
             .any(|active| now.since(active.started_at) < WATCH_MS + SLICE_MS);
-        let is_changed = is_watching || self.has_reloaded;
+        let was_just_changed = is_watching || self.has_reloaded;
         let expects_traffic = self.was_busy_before_drain
             || self.watches.values().any(|active| active.expects_traffic);
         let is_active = self.is_active(now);
 
-        if is_changed && (is_active || expects_traffic) {
+        if was_just_changed && (is_active || expects_traffic) {
             Pace::Changed
-        } else if is_changed {
+        } else if was_just_changed {
             Pace::ChangedIdle
         } else if is_active && self.has_operation {
             Pace::Compared
@@ -114,8 +115,7 @@ impl Recorder {
         }
     }
 
-    /// Whether the next turn needs a fresh sample. The first turn does, and so does the one after a
-    /// reload, which reports the proof.
+    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload.
     pub fn needs_sample(&self) -> bool {
         self.last_report.is_none() || self.has_reloaded
     }
@@ -148,23 +148,31 @@ impl Recorder {
 
     /// Notes whether Kong's database is away now. Call it before each sample and each turn.
     pub fn note_outage(&mut self, outage: Option<Failure>, now: Timestamp) {
-        let lacked_database = std::mem::replace(&mut self.lacks_database, outage.is_some());
-        if outage.is_none() {
-            let is_outage_settled = self.last_outage.is_some() && self.reported_outage().is_none();
-            if is_outage_settled {
-                self.last_outage = None;
-                self.is_report_urgent = true;
-            }
-            return;
+        match outage {
+            Some(outage) => self.note_database_down(outage, now),
+            None => self.note_database_up(),
         }
+    }
 
-        self.last_outage = outage;
+    /// Forgets the last outage as soon as it no longer has to be reported.
+    fn note_database_up(&mut self) {
+        self.lacks_database = false;
+        if self.last_outage.is_some() && self.reported_outage().is_none() {
+            self.last_outage = None;
+            self.is_report_urgent = true;
+        }
+    }
+
+    fn note_database_down(&mut self, outage: Failure, now: Timestamp) {
+        let is_new_outage = !self.lacks_database;
+        self.lacks_database = true;
+        self.last_outage = Some(outage);
         // Keep the watches at their beginning until the database is back.
         for active in self.watches.values_mut() {
             active.started_at = now;
-            active.watch.requests = self.is_counted.then_some(0);
+            active.watch.requests = self.can_count_requests.then_some(0);
         }
-        if !lacked_database {
+        if is_new_outage {
             self.is_report_urgent = true;
             self.mark_unnoticed_outage(now);
         }
@@ -202,14 +210,7 @@ impl Recorder {
         sample: Option<TrafficSample>,
         now: Timestamp,
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
-        let kong = &observed.kong;
-        let is_proven = observed.proof_holds || kong.prepared_link_dir == observed.proven.link_dir;
-        let current_releases = if is_proven {
-            digests(&observed.proven.listed)
-        } else {
-            // It is unknown which releases the workers run.
-            Releases::default()
-        };
+        let current_releases = find_running_releases(observed);
 
         // On the first turn, all workers and all errors so far belong to the proven releases.
         if self.last_report.is_none() {
@@ -224,36 +225,39 @@ impl Recorder {
         self.workers.current_releases = current_releases;
         self.workers.next_releases = None;
 
-        self.is_report_urgent |= std::mem::take(&mut self.has_reloaded);
+        if self.has_reloaded {
+            self.has_reloaded = false;
+            self.is_report_urgent = true;
+        }
         self.has_operation = spec.is_some_and(|spec| {
             spec.plugins
                 .values()
                 .any(|plugin| !plugin.operation.is_empty())
         });
-        self.drains = observed.policy.drains;
+        self.drains_for_changes = observed.policy.drains;
 
         let new_watches = self.update_watches(spec, observed, now);
-        // The new watches have taken over what was noted for them.
+        // These notes were needed only to start the watches of the last reload.
         self.newly_loaded.clear();
         if !new_watches.is_empty() {
             self.was_busy_before_reload = false;
         }
         // While the node is drained, keep the value from before.
         if observed.drain_state == DrainState::In {
-            self.was_busy_before_drain = self.drains && self.activity.is_busy(now);
+            self.was_busy_before_drain = self.drains_for_changes && self.activity.is_busy(now);
         }
         new_watches
     }
 
     /// Adds a sample to the timeline, the errors and the watches.
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
-        let is_reload = self.workers.observe(&sample, now);
-        self.is_report_urgent |= self.draft.timeline.slices.is_empty();
+        let is_reload = self.workers.update(&sample, now);
+        let is_first_sample = self.draft.timeline.slices.is_empty();
         if let Some(history) = &sample.history {
             self.record_log_history(history, now);
         }
 
-        let mut counts = self.without_probes(sample.counts);
+        let mut counts = self.subtract_probes(sample.counts);
         if counts.requests > 0 {
             self.activity.record(now);
         }
@@ -265,7 +269,9 @@ impl Recorder {
 
         let is_first_crash =
             counts.crashes > 0 && self.draft.timeline.ending_at(now).last(QUIET_MS).crashes == 0;
-        self.is_report_urgent |= is_reload || is_first_crash;
+        if is_first_sample || is_reload || is_first_crash {
+            self.is_report_urgent = true;
+        }
 
         let mut slice = Slice {
             counts,
@@ -282,8 +288,8 @@ impl Recorder {
 
         self.draft.unreadable = sample.unreadable;
         self.draft.config_delay_ms = sample.config_delay_ms;
-        self.is_counted = sample.is_counted;
-        self.restarts = sample.restarts;
+        self.can_count_requests = sample.is_counted;
+        self.restarts_for_changes = sample.restarts;
     }
 
     /// Tallies the sample's errors. Returns how many count for the timeline: uncaught errors of
@@ -330,6 +336,7 @@ impl Recorder {
         let timeline = &mut self.draft.timeline;
         let mut pending_reload = history.reloaded_at;
         for (second, counts) in history.answers.iter().filter(|(second, _)| *second <= now) {
+            // The slice lasts one second, but ends neither in the future nor before the last one.
             let end = second.plus_ms(1_000).min(now).max(timeline.until);
 
             // A reload ends a slice, and marks the one that follows.
@@ -399,6 +406,16 @@ impl Recorder {
         let is_hanging = 2 * last.waited_ms > last.ms;
         // During an outage of the database, the timeline has no requests.
         has_events || is_hanging || (self.lacks_database && self.activity.is_busy(now))
+    }
+}
+
+/// The releases that Kong's workers run. Empty if that is unknown.
+fn find_running_releases(observed: &NodeObservation) -> Releases {
+    let is_proven_list_prepared = observed.kong.prepared_link_dir == observed.proven.link_dir;
+    if observed.proof_holds || is_proven_list_prepared {
+        digests(&observed.proven.listed)
+    } else {
+        Releases::default()
     }
 }
 

@@ -27,8 +27,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts an error. Without `now` it joins no series, because it says nothing about the
-    /// present.
+    /// Counts an error. With `now`, it also starts or extends a series. Callers pass `None` if only
+    /// the count matters, as for an error of a worker that a reload has replaced.
     pub fn record(
         &mut self,
         occurrence: &UncaughtError,
@@ -74,12 +74,11 @@ impl Tally {
 
     /// Merges an error into the entry of its line, which becomes the newest.
     fn add(&mut self, occurrence: LuaError, now: Option<Timestamp>) {
-        let ongoing = now.map(|now| (now, now));
         let plugin = occurrence.plugin.clone();
         let mut error = LuaError {
             pattern: pattern(&occurrence.words),
             count: 1,
-            ongoing,
+            ongoing: None,
             ..occurrence
         };
 
@@ -92,16 +91,10 @@ impl Tally {
             error.pattern = shared_pattern(&existing, &error);
             error.count += existing.count;
             error.earlier = existing.earlier;
-            match (existing.ongoing, now) {
-                // The series goes on.
-                (Some((first, latest)), Some(now)) if now.since(latest) < SERIES_GAP_MS => {
-                    error.ongoing = Some((first, now));
-                }
-                // This error begins a new series.
-                (Some((_, latest)), Some(_)) => error.earlier = Some(latest),
-                // The entry has no series, or this error has no time. Keep whichever exists.
-                (series, _) => error.ongoing = ongoing.or(series),
-            }
+            error.ongoing = existing.ongoing;
+        }
+        if let Some(now) = now {
+            extend_series(&mut error, now);
         }
         self.errors.push(error);
         self.evict_oldest(&plugin);
@@ -128,7 +121,7 @@ impl Tally {
                     error.earlier = Some(latest);
                 }
                 Some(_) => {}
-                // An error of unknown age may be as recent as its discovery.
+                // An error that was counted without a time is dated now, the latest possible time.
                 None => error.earlier = error.earlier.or(Some(now)),
             }
         }
@@ -143,6 +136,20 @@ impl Tally {
         let mut list = self.errors.clone();
         list.sort_by(|a, b| key(a).cmp(&key(b)));
         list
+    }
+}
+
+/// Extends the entry's series to `now`, or begins a new series after a gap.
+fn extend_series(error: &mut LuaError, now: Timestamp) {
+    match error.ongoing {
+        Some((first, latest)) if now.since(latest) < SERIES_GAP_MS => {
+            error.ongoing = Some((first, now));
+        }
+        Some((_, latest)) => {
+            error.earlier = Some(latest);
+            error.ongoing = Some((now, now));
+        }
+        None => error.ongoing = Some((now, now)),
     }
 }
 
@@ -209,25 +216,29 @@ mod tests {
         tally.list().remove(0)
     }
 
+    /// Whether `new` counts as the same error as the `former` messages of another source line.
+    fn is_repeated(former: &[&str], new: &str) -> bool {
+        tally_messages(9, &[new]).repeats(&tally_messages(2, former))
+    }
+
     #[test]
     fn an_error_is_the_same_on_another_line_and_with_other_values() {
-        for (former, new, is_same) in [
-            (&["index field 'a1'"][..], "index field 'a1'", true),
-            (&["index field 'a1'"], "index field 'a2'", false),
-            (&["table: 0x7f01"], "table: 0x7f99", true),
-            (&["no user ann", "no user bob"], "no user eve", true),
-            (&["no such user"], "no … user", true),
-            (&["no such user"], "no … route", false),
-            (&["no such user", "no …"], "no route", false),
-            (&["no …", "no such user"], "no route", false),
-            (&["ann", "bob"], "index field 'a'", false),
-        ] {
-            assert_eq!(
-                tally_messages(9, &[new]).repeats(&tally_messages(2, former)),
-                is_same,
-                "{former:?} {new}"
-            );
-        }
+        // Names in quotes must match, but other words with digits may differ.
+        assert!(is_repeated(&["index field 'a1'"], "index field 'a1'"));
+        assert!(!is_repeated(&["index field 'a1'"], "index field 'a2'"));
+        assert!(is_repeated(&["table: 0x7f01"], "table: 0x7f99"));
+
+        // Only the common beginning of the former messages must match, and it must not be empty.
+        assert!(is_repeated(&["no user ann", "no user bob"], "no user eve"));
+        assert!(!is_repeated(&["ann", "bob"], "index field 'a'"));
+
+        // `…` stands for scrubbed words. The other words must still match.
+        assert!(is_repeated(&["no such user"], "no … user"));
+        assert!(!is_repeated(&["no such user"], "no … route"));
+
+        // A scrubbed copy of a former message does not shorten the pattern.
+        assert!(!is_repeated(&["no such user", "no …"], "no route"));
+        assert!(!is_repeated(&["no …", "no such user"], "no route"));
     }
 
     #[test]
@@ -241,6 +252,7 @@ mod tests {
                 Some(Timestamp(1)),
             )
         });
+        // The series of `calm` ends now. Those of `noisy` are one millisecond younger, and go on.
         tally.expire(Timestamp(SERIES_TIMEOUT_MS));
 
         let list = tally.list();

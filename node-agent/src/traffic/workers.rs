@@ -14,7 +14,7 @@ use kctl_shared::time::Timestamp;
 
 use crate::gateway::TrafficSample;
 
-/// Workers that appear within so many milliseconds after a crash or a reload belong to it.
+/// A new worker within this time after a crash or a reload is attributed to that event.
 const SAME_CAUSE_MS: u64 = 3_000;
 
 /// The digest of each plugin's release, by the plugin's name.
@@ -43,8 +43,8 @@ fn is_recent(event: Option<Timestamp>, now: Timestamp) -> bool {
 }
 
 impl Workers {
-    /// Takes the workers of a sample. Returns whether those of a reload have taken over.
-    pub fn observe(&mut self, sample: &TrafficSample, now: Timestamp) -> bool {
+    /// Updates the workers from a sample. Returns whether the sample shows a reload.
+    pub fn update(&mut self, sample: &TrafficSample, now: Timestamp) -> bool {
         // A worker that has crashed since the last sample has served until then.
         let mut pids: BTreeSet<_> = sample.serving.iter().copied().collect();
         pids.extend(sample.crashes.iter().map(|crash| crash.pid));
@@ -60,16 +60,22 @@ impl Workers {
         pids.retain(|pid| !self.was_replaced(*pid));
         self.serving = pids;
 
-        // The system reuses pids, so a worker is forgotten once its last lines are read.
+        self.forget_exited_workers(sample, now);
+        is_reload
+    }
+
+    /// Forgets replaced workers, because the system reuses pids. That happens a moment after their
+    /// exit, so that their last log lines can still be attributed.
+    fn forget_exited_workers(&mut self, sample: &TrafficSample, now: Timestamp) {
         self.replaced.retain(|pid, worker| {
             if sample.draining.contains(pid) || sample.serving.contains(pid) {
                 worker.last_seen = now;
             }
             now.since(worker.last_seen) < SAME_CAUSE_MS
         });
-        is_reload
     }
 
+    /// Whether the pid is unknown. `predecessors` are the workers from before the agent's reload.
     fn is_new(&self, pid: i32, sample: &TrafficSample) -> bool {
         !self.is_serving(pid) && !sample.predecessors.contains(&pid) && !self.was_replaced(pid)
     }
@@ -79,14 +85,19 @@ impl Workers {
         let is_first_sample = sample.history.is_some();
         let has_other_cause = is_first_sample
             || !sample.crashes.is_empty()
-            || is_recent(self.crashed_at.max(self.reloaded_at), now);
-        self.next_releases.is_some() || !has_other_cause
+            || is_recent(self.crashed_at, now)
+            || is_recent(self.reloaded_at, now);
+        self.is_reload_announced() || !has_other_cause
+    }
+
+    fn is_reload_announced(&self) -> bool {
+        self.next_releases.is_some()
     }
 
     /// Marks the workers so far as replaced, and switches to the announced releases.
     fn record_reload(&mut self, sample: &TrafficSample, now: Timestamp) {
         let mut former_pids = self.serving.clone();
-        if self.next_releases.is_some() {
+        if self.is_reload_announced() {
             former_pids.extend(
                 sample
                     .predecessors
@@ -94,7 +105,8 @@ impl Workers {
                     .filter(|pid| !self.was_replaced(**pid)),
             );
         }
-        // While workers crash, one of them may come and go between two samples.
+        // If the former workers were crashing already, blame them for this sample's crashes too.
+        // One of them may have started and crashed between two samples, so its pid looks new.
         if is_recent(self.crashed_at, now) {
             former_pids.extend(sample.crashes.iter().map(|crash| crash.pid));
         }
@@ -148,14 +160,24 @@ mod tests {
 
     #[test]
     fn a_crash_during_a_reload_counts_for_the_new_workers_unless_the_former_ones_were_crashing() {
-        for (earlier_crash, counts_for_new_workers) in [(None, true), (Some(1), false)] {
-            let mut workers = Workers::default();
-            workers.observe(&sample(2, earlier_crash), Timestamp(1_000));
+        const CRASHED_EARLIER: i32 = 1;
+        const OLD_WORKER: i32 = 2;
+        const CRASHED_IN_RELOAD: i32 = 3;
+        const NEW_WORKER: i32 = 4;
 
+        for earlier_crash in [None, Some(CRASHED_EARLIER)] {
+            let mut workers = Workers::default();
+            workers.update(&sample(OLD_WORKER, earlier_crash), Timestamp(1_000));
+
+            // The agent announces a reload. The next sample has the crash of an unknown pid.
             workers.next_releases = Some(Releases::default());
-            assert!(workers.observe(&sample(4, Some(3)), Timestamp(1_500)));
-            assert_eq!(workers.is_serving(3), counts_for_new_workers);
-            assert!(workers.is_serving(4));
+            let after_reload = sample(NEW_WORKER, Some(CRASHED_IN_RELOAD));
+            let is_reload = workers.update(&after_reload, Timestamp(1_500));
+            assert!(is_reload);
+
+            let counts_for_new_workers = workers.is_serving(CRASHED_IN_RELOAD);
+            assert_eq!(counts_for_new_workers, earlier_crash.is_none());
+            assert!(workers.is_serving(NEW_WORKER));
         }
     }
 }

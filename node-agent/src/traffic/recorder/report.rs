@@ -49,7 +49,7 @@ impl Recorder {
             .map(|(plugin, active)| (plugin.clone(), active.report(busy, now)));
         TrafficReport {
             busy,
-            interrupts: self.drains || self.restarts,
+            interrupts: self.drains_for_changes || self.restarts_for_changes,
             errors: self.errors.list(),
             logged: logged.collect(),
             watches: watches.collect(),

@@ -20,6 +20,12 @@ use super::Recorder;
 use crate::reconcile::{DrainState, NodeObservation};
 use crate::traffic::tally::Tally;
 
+/// A watch that the spec asks for.
+pub(super) struct DueWatch<'a> {
+    grant: Grant,
+    probes: &'a [Probe],
+}
+
 /// A watch in progress.
 #[derive(Debug)]
 pub(super) struct ActiveWatch {
@@ -67,11 +73,11 @@ impl Recorder {
         self.watches.retain(|plugin, active| {
             due_watches
                 .get(plugin)
-                .is_some_and(|(grant, _)| *grant == active.watch.grant)
+                .is_some_and(|due| due.grant == active.watch.grant)
         });
 
         let mut probes_to_send = Vec::new();
-        for (plugin, (grant, probes)) in due_watches {
+        for (plugin, DueWatch { grant, probes }) in due_watches {
             if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
                 self.watches
                     .insert(plugin.clone(), self.start_watch(plugin, grant, now));
@@ -80,7 +86,7 @@ impl Recorder {
                 && let Some(active) = self.watches.get_mut(plugin)
                 && active.are_probes_due
             {
-                // Probes stay due until their answers are recorded.
+                // `record_probe_answers` clears the flag, but is not called without probes.
                 active.are_probes_due = !probes.is_empty();
                 probes_to_send.push((plugin, probes));
             }
@@ -88,10 +94,11 @@ impl Recorder {
 
         for (plugin, active) in &mut self.watches {
             // Note whether one of Kong's entities has used the plugin during the watch.
-            active.watch.configured |= kong
-                .enabled_in_cluster
-                .iter()
-                .any(|used| used.contains(plugin.as_str()));
+            if let Some(plugins_in_use) = &kong.enabled_in_cluster
+                && plugins_in_use.contains(plugin.as_str())
+            {
+                active.watch.configured = true;
+            }
             // A drained node gets no requests, so the time of its watch does not run yet.
             if observed.drain_state != DrainState::In {
                 active.started_at = now;
@@ -100,21 +107,29 @@ impl Recorder {
         probes_to_send
     }
 
-    fn start_watch(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
-        // The release has served requests while the agent proved it, so keep its errors so far.
-        let mut errors = self.errors.clone();
+    /// The errors that a newly loaded release has had before its watch starts. It already serves
+    /// requests while the agent checks the reload.
+    fn collect_early_errors(&self, plugin: &PluginName) -> Tally {
         let release = self.workers.current_releases.get(plugin.as_str());
-        let is_new_release = self.newly_loaded.contains(plugin) && release.is_some();
-        errors.retain(|error| is_new_release && error.release.as_ref() == release);
+        if release.is_none() || !self.newly_loaded.contains(plugin) {
+            return Tally::default();
+        }
+        let mut errors = self.errors.clone();
+        errors.retain(|error| error.release.as_ref() == release);
+        errors
+    }
+
+    fn start_watch(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
+        let errors = self.collect_early_errors(plugin);
 
         let watch = Watch {
             grant,
-            requests: self.is_counted.then_some(0),
+            requests: self.can_count_requests.then_some(0),
             ..Watch::default()
         };
         // A node whose requests cannot be counted is not known to be idle.
         let expects_traffic =
-            self.was_busy_before_drain || self.was_busy_before_reload || !self.is_counted;
+            self.was_busy_before_drain || self.was_busy_before_reload || !self.can_count_requests;
         ActiveWatch {
             watch,
             started_at: now,
@@ -134,9 +149,9 @@ impl Recorder {
         }
     }
 
-    /// Subtracts the agent's own probes. It is unknown which of the answers were theirs, so their
-    /// number is subtracted from each class of status.
-    pub(super) fn without_probes(&mut self, counts: Counts) -> Counts {
+    /// Subtracts the agent's own probes from `counts`, and marks them as counted. It is unknown
+    /// which statuses the probes got, so their number is subtracted from each class of status.
+    pub(super) fn subtract_probes(&mut self, counts: Counts) -> Counts {
         let probes = self.uncounted_probes.min(counts.requests);
         self.uncounted_probes -= probes;
         let probe_counts = Counts {
@@ -165,19 +180,21 @@ impl Recorder {
     }
 }
 
-/// The plugins to watch whose new release is among `listed`, with their grants and probes.
+/// Finds the watches that the spec asks for, and whose release is among those in `listed`.
 pub(super) fn find_due_watches<'a>(
     spec: &'a NodeSpec,
     listed: &BTreeMap<PluginName, ReleaseRef>,
-) -> BTreeMap<&'a PluginName, (Grant, &'a [Probe])> {
-    spec.watch
-        .iter()
-        .filter_map(|(plugin, probes)| {
-            let plugin_spec = spec.plugins.get(plugin)?;
-            let is_listed = listed
-                .get(plugin)?
-                .is_same_as(plugin_spec.enabled.as_ref()?);
-            is_listed.then_some((plugin, (plugin_spec.grant, probes.as_slice())))
-        })
-        .collect()
+) -> BTreeMap<&'a PluginName, DueWatch<'a>> {
+    let mut due_watches = BTreeMap::new();
+    for (plugin, probes) in &spec.watch {
+        if let Some(plugin_spec) = spec.plugins.get(plugin)
+            && let Some(enabled) = &plugin_spec.enabled
+            && let Some(release) = listed.get(plugin)
+            && release.is_same_as(enabled)
+        {
+            let grant = plugin_spec.grant;
+            due_watches.insert(plugin, DueWatch { grant, probes });
+        }
+    }
+    due_watches
 }

@@ -1,12 +1,15 @@
 //! Deletes Kong's plugin entities for a removal, or re-creates (*attaches*) them for an undo.
 //!
-//! The leader gives this task to one node of a group, the *applier*, which works under a lease.
-//! Each round scans all entities of the plugin, writes what the task permits, and reports the scan.
-//! The rounds go on afterwards, because the leader's barriers wait for scans that find nothing to
-//! do.
+//! The leader gives this task to one node of a group, the *applier*. The node may write only while
+//! it has a *lease*, which each acknowledged heartbeat renews. Each round lists (*scans*) all
+//! entities of the plugin, writes what the task permits, and reports the scan. The rounds go on
+//! after the last write, because the leader waits for scans that find nothing to do.
 //!
-//! An entity that the task does not name yet is first sent to the control plane as a whole. Only
-//! then the log may record its id, so every deleted entity can be restored.
+//! Deleting an entity takes three steps, so that every deleted entity can be restored:
+//!
+//! 1. A round finds the entity, and saves a copy in the control plane.
+//! 2. The leader *records* its id in the Raft log, which adds the id to `task.delete`.
+//! 3. A later round deletes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,7 +82,7 @@ pub async fn run(
             }
         }
 
-        // Both waits can be dropped and started again.
+        // Sleep until the spec changes or the pause ends. All arms are cancel-safe.
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = accepted.changed() => if changed.is_err() { return },
@@ -109,15 +112,25 @@ impl EntityWorker {
         ensure_lease_lasts(&self.lease)?;
         let found = self.gateway.scan(&task.plugin).await?;
 
-        // An undo re-creates entities.
-        if !task.attach.is_empty() {
-            let refused = self.attach(task, &found).await?;
-            report.late = self.gateway.find_late_data_planes().await?;
-            record_attach_scan(report, task, found, refused);
-            return Ok(());
+        let is_undo = !task.attach.is_empty();
+        if !is_undo {
+            return self.save_and_delete(task, found, report).await;
         }
 
-        // A removal deletes them. `late` names the data planes that lag behind.
+        let refused = self.attach(task, &found).await?;
+        report.late = self.gateway.find_late_data_planes().await?;
+        record_attach_scan(report, task, found, refused);
+        Ok(())
+    }
+
+    /// Does one round of a removal, with the entities that the scan has `found`.
+    async fn save_and_delete(
+        &mut self,
+        task: &EntityTask,
+        found: Vec<Entity>,
+        report: &mut EntityReport,
+    ) -> Result<(), Failure> {
+        // The check also returns Kong's data planes that lag behind.
         report.late = self.gateway.check_can_detach(&task.plugin, &found).await?;
 
         // Delete nothing that the ingress controller would re-create. Still report the scan, so
@@ -155,10 +168,8 @@ impl EntityWorker {
         task: &EntityTask,
         unrecorded: Vec<Entity>,
     ) -> Result<Digest, Failure> {
-        if let Some((_, digest)) = self
-            .saved
-            .as_ref()
-            .filter(|(entities, _)| *entities == unrecorded)
+        if let Some((entities, digest)) = &self.saved
+            && *entities == unrecorded
         {
             return Ok(*digest);
         }
@@ -175,11 +186,15 @@ impl EntityWorker {
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let mut refused = BTreeMap::new();
         let missing = missing_ids(task, found);
+        if missing.is_empty() {
+            return Ok(refused);
+        }
+
         let is_fetched = self
             .fetched
             .as_ref()
             .is_some_and(|(fetched_task, _)| fetched_task == task);
-        if !missing.is_empty() && !is_fetched {
+        if !is_fetched {
             let fetched = self.store.fetch(task).await?;
             let by_id = fetched
                 .into_iter()
@@ -191,10 +206,7 @@ impl EntityWorker {
 
         // Record what the data planes run before the first write, to tell later which ones are
         // behind.
-        if !missing.is_empty() {
-            self.gateway.record_data_planes().await?;
-        }
-
+        self.gateway.record_data_planes().await?;
         for id in missing {
             ensure_lease_lasts(&self.lease)?;
             let Some(entity) = bodies.and_then(|bodies| bodies.get(&id)) else {
@@ -254,8 +266,8 @@ pub fn missing_ids(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
         .collect()
 }
 
-/// Counts a complete scan. Entities deleted after it still count as found: only a scan that finds
-/// nothing is empty.
+/// Adds a complete scan to the report. Entities that the same round has deleted still count as
+/// found. `saved` is the digest of the copies that the round has saved, if it saved any.
 pub fn record_scan(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
     report.scans += 1;
     report.empty_in_a_row = if found.is_empty() {

@@ -29,7 +29,7 @@ use crate::entities::lease::Lease;
 use crate::gateway::Configurations;
 use exchange::Exchange;
 pub use question::Questions;
-use round::ConfigWorker;
+use round::{ConfigWorker, RoundOutcome};
 
 /// Pause while Kong matches the revision. It is long, because a comparison reads all plugin
 /// entities.
@@ -56,14 +56,15 @@ pub struct FinishedTask {
 /// it as applied. It keeps reporting what Kong rejected, because the leader may decide on any later
 /// report.
 pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
-    match finished.filter(|finished| task.write && finished.task == *task) {
-        Some(FinishedTask { refused, .. }) => ConfigTask {
-            write: false,
-            refused: refused.clone(),
-            ..task.clone()
-        },
-        None => task.clone(),
+    let mut remaining = task.clone();
+    if let Some(finished) = finished
+        && finished.task == *task
+        && task.write
+    {
+        remaining.write = false;
+        remaining.refused.clone_from(&finished.refused);
     }
+    remaining
 }
 
 /// Whether the agent may overwrite Kong's entity `id`. `changed` has the ids that the revision
@@ -115,7 +116,7 @@ pub async fn run(
             report.send_if_modified(|report| report.take().is_some());
         }
 
-        // Both waits can be dropped and started again.
+        // Sleep until the task changes or the pause ends. All arms are cancel-safe.
         tokio::select! {
             () = shutdown.cancelled() => return,
             new_spec = accepted.wait_for(|spec| task_of(spec.as_ref()) != task) => {
@@ -130,12 +131,13 @@ fn task_of(spec: Option<&NodeSpec>) -> Option<&ConfigTask> {
     spec?.configs.as_ref()
 }
 
-/// Chooses the pause after a round. `outcome` is `Ok(true)` if the round wrote to Kong.
-fn choose_pause(outcome: &Result<bool, Failure>, report: &ConfigReport) -> Duration {
+/// Chooses the pause after a round.
+fn choose_pause(outcome: &Result<RoundOutcome, Failure>, report: &ConfigReport) -> Duration {
+    let has_late_data_planes = !report.late.is_empty();
     match outcome {
-        Ok(true) => SHORT_PAUSE,
-        Ok(false) if !report.late.is_empty() => RETRY_PAUSE,
-        Ok(false) => IDLE_PAUSE,
+        Ok(RoundOutcome::Wrote) => SHORT_PAUSE,
+        Ok(RoundOutcome::WroteNothing) if has_late_data_planes => RETRY_PAUSE,
+        Ok(RoundOutcome::WroteNothing) => IDLE_PAUSE,
         Err(why) if is_declarative_file_error(&why.code) => FILE_RETRY_PAUSE,
         // Checking the lease costs no request, and a new agent gets its lease in a moment.
         Err(why) if why.code == Code::LEASE_LOST => SHORT_PAUSE,

@@ -78,21 +78,23 @@ impl Questions {
 
         // An entry may have a mask in place of a secret, which stands for the stored value. Kong's
         // verdict can depend on that value, so a blind question skips Kong's checks for the entry.
-        let unchecked: Vec<bool> = question
-            .request
-            .entries
-            .iter()
-            .map(|entry| question.blind && contains_mask(&entry.config.to_value()))
-            .collect();
+        let mut unchecked_entries = BTreeSet::new();
+        for (index, entry) in question.request.entries.iter().enumerate() {
+            if question.blind && contains_mask(&entry.config.to_value()) {
+                unchecked_entries.insert(index);
+            }
+        }
         let is_listing = question.list.is_some();
-        let edits_file = question.in_files && !is_listing && !unchecked.contains(&true);
+        let checks_declarative_file =
+            question.in_files && !is_listing && unchecked_entries.is_empty();
 
         let mut answer = question.answer(&kong);
-        // Without a database, the digest also covers what differs between nodes, so send none.
+        // Without a database, the digest of Kong's entities differs between the nodes of a group.
+        // The answer then has 0, which stands for no digest.
         answer.digest = if kong.declarative { 0 } else { kong.digest };
 
         // Run Kong's own checks only if the comparison found no problem.
-        if edits_file
+        if checks_declarative_file
             && answer.comparison.problems.is_empty()
             && !answer.comparison.changes.is_empty()
         {
@@ -104,24 +106,24 @@ impl Questions {
         }
         if answer.comparison.problems.is_empty() {
             answer.comparison.problems = self
-                .validate_changes(&answer.comparison, &kong.schemas, &unchecked)
+                .validate_changes(&answer.comparison, &kong.schemas, &unchecked_entries)
                 .await?;
         }
         Ok(answer)
     }
 
-    /// Runs Kong's own validator on the changes. Skips entry `i` if `unchecked[i]` is true.
+    /// Runs Kong's own validator on the changes, except for the entries with the given indices.
     async fn validate_changes(
         &self,
         comparison: &Comparison,
         schemas: &BTreeMap<String, Schema>,
-        unchecked: &[bool],
+        unchecked_entries: &BTreeSet<usize>,
     ) -> Result<Vec<EntryProblem>, Failure> {
         let mut validations = Vec::new();
         for change in &comparison.changes {
             let is_unchecked = change
                 .entry
-                .is_some_and(|entry| unchecked.get(entry) == Some(&true));
+                .is_some_and(|entry| unchecked_entries.contains(&entry));
             if !is_unchecked && let Some(body) = &change.body {
                 let entry = change.entry.unwrap_or_default();
                 validations.push(async move {

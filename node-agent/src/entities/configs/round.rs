@@ -9,6 +9,10 @@
 //! 4. Let the leader confirm the task. Then write the due changes through the Admin API or, if Kong
 //!    has no database, into its declarative file.
 //! 5. Report what differs, what was healed, and what Kong has *refused* to accept.
+//!
+//! The loop in `configs.rs` calls [`ConfigWorker::run_round`]. A round needs the *lease*, the
+//! permission to write that each acknowledged heartbeat renews. Two flags of the task say what the
+//! round may overwrite: `write` covers the changes of the revision, and `heal` covers drift too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +40,7 @@ use crate::gateway::Configurations;
 
 /// The most differences that a report describes.
 const MAX_DESCRIPTIONS: usize = 20;
-/// Writes at the same time, where they cannot conflict. decK does as many.
+/// How many independent writes run at the same time. decK uses the same number.
 const CONCURRENT_WRITES: usize = 10;
 /// Pause before a rejected configuration is written again. The cause may be gone by then, for
 /// example a plugin that was not loaded.
@@ -54,11 +58,17 @@ pub(super) struct ConfigWorker {
     cached_set: Option<(ConfigTask, ConfigSet)>,
     /// Kong's entities when they were last found to be as the task wants them.
     last_in_sync: Option<LastInSync>,
-    /// The task for which this agent found that Kong has the revision. What differs from then on
-    /// was changed by others.
+    /// The last task whose revision is completely in Kong. Any later difference is drift.
     finished_task: Option<FinishedTask>,
     /// When Kong last rejected a configuration.
     refused_at: Option<Instant>,
+}
+
+/// Whether a round has tried to change any of Kong's entities.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum RoundOutcome {
+    Wrote,
+    WroteNothing,
 }
 
 /// The result of a comparison.
@@ -107,14 +117,13 @@ impl ConfigWorker {
         self.last_in_sync = None;
     }
 
-    /// Compares once and writes the differences, if the task says so. Returns whether it wrote
-    /// anything.
+    /// Compares once and writes the differences, if the task says so. Updates `report`.
     pub async fn run_round(
         &mut self,
         task: &ConfigTask,
         spec: &NodeSpec,
         report: &mut ConfigReport,
-    ) -> Result<bool, Failure> {
+    ) -> Result<RoundOutcome, Failure> {
         ensure_lease_lasts(&self.lease)?;
 
         // Read before the comparison, so that a change during the comparison is found in the next
@@ -122,21 +131,17 @@ impl ConfigWorker {
         let digest = self.gateway.configuration_digest().await?;
         if self.is_still_in_sync(task, digest) {
             report.late = self.find_late_planes(task, spec).await?;
-            return Ok(false);
+            return Ok(RoundOutcome::WroteNothing);
         }
 
         self.fetch_set_unless_cached(task).await?;
+        // This is `task`, except that `write` is off once the revision is in Kong.
         let remaining = super::remaining_task(task, self.finished_task.as_ref());
-        // Once the revision is in Kong, a difference is drift and no longer part of the revision.
-        if !remaining.write
-            && let Some((_, set)) = &mut self.cached_set
-        {
-            set.mark_applied(|id| {
-                remaining.refused.contains_key(id) || report.refused.contains_key(id)
-            });
+        if !remaining.write {
+            self.mark_revision_applied(&remaining, report);
         }
         let Some((_, set)) = &self.cached_set else {
-            return Ok(false);
+            return Ok(RoundOutcome::WroteNothing);
         };
 
         // Entries that Kong rejected a short time ago are not tried again yet.
@@ -154,7 +159,7 @@ impl ConfigWorker {
 
         let writes = order(&diff.due);
         report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
-        let has_written = self.write_changes(&remaining, &writes, &mut diff).await?;
+        let outcome = self.write_changes(&remaining, &writes, &mut diff).await?;
 
         // Start a new pause after a new refusal, and after the earlier ones were tried again.
         let has_new_refusal = diff
@@ -165,7 +170,7 @@ impl ConfigWorker {
             self.refused_at = Some(Instant::now());
         }
 
-        if has_written {
+        if outcome == RoundOutcome::Wrote {
             report_healed_drift(report, &diff, &remaining, set);
         }
         report_differences(report, diff, &remaining, set, spec);
@@ -173,10 +178,19 @@ impl ConfigWorker {
 
         // Only a round that wrote nothing shows that Kong matches. The next round checks what this
         // one wrote.
-        if !has_written {
+        if outcome == RoundOutcome::WroteNothing {
             self.record_round_without_writes(task, digest, report);
         }
-        Ok(has_written)
+        Ok(outcome)
+    }
+
+    /// Tells the cached set that Kong has its revision, so that later differences count as drift.
+    fn mark_revision_applied(&mut self, task: &ConfigTask, report: &ConfigReport) {
+        if let Some((_, set)) = &mut self.cached_set {
+            let was_refused =
+                |id: &str| task.refused.contains_key(id) || report.refused.contains_key(id);
+            set.mark_applied(was_refused);
+        }
     }
 
     async fn fetch_set_unless_cached(&mut self, task: &ConfigTask) -> Result<(), Failure> {
@@ -224,13 +238,13 @@ impl ConfigWorker {
     }
 
     /// Makes the writes unless a person has put the task on hold, and adds those that Kong rejects
-    /// to `diff.refused`. Returns whether it tried to change an entity.
+    /// to `diff.refused`.
     async fn write_changes(
         &self,
         task: &ConfigTask,
         writes: &[Write],
         diff: &mut RoundDiff,
-    ) -> Result<bool, Failure> {
+    ) -> Result<RoundOutcome, Failure> {
         let changes_entities = !writes.is_empty() && !task.held;
         let may_edit_file = (task.write || task.heal) && !task.held;
         let edit = if may_edit_file {
@@ -239,8 +253,8 @@ impl ConfigWorker {
             None
         };
 
-        // Note the lease before the leader confirms the task, so that a gap from then on stops the
-        // writes to entities.
+        // Open the window first. If the lease lapses at any time after the leader's confirmation,
+        // the window then stops the remaining writes.
         let window = WriteWindow::new(&self.lease);
         if super::must_confirm_task(changes_entities || edit.is_some()) {
             self.exchange.confirm(task).await?;
@@ -262,11 +276,15 @@ impl ConfigWorker {
                 diff.refused.extend(refused);
             }
         }
-        Ok(changes_entities)
+        if changes_entities {
+            Ok(RoundOutcome::Wrote)
+        } else {
+            Ok(RoundOutcome::WroteNothing)
+        }
     }
 
-    /// Finds the data planes that have not loaded the last write. Only a revision that is not
-    /// applied yet, and an operation at its end, wait for them.
+    /// Finds Kong's data planes that have not loaded the last write. Skips the search unless the
+    /// leader waits for the answer: to complete a revision, or an operation in `spec.finishing`.
     async fn find_late_planes(
         &self,
         task: &ConfigTask,
@@ -353,8 +371,10 @@ impl ConfigWorker {
         Ok(kong)
     }
 
-    /// The ids of the entities that differ only in fields which their plugin has just gained. That
-    /// is no drift: kctl has kept these values while the former release ran.
+    /// Finds the entities that differ only in fields which their plugin's new release has added.
+    ///
+    /// Such a difference is not drift. Kong could not store these values under the former schema,
+    /// and the agent may write them now. `spec.finishing` has the former release of each plugin.
     fn find_ids_with_new_fields(&self, spec: &NodeSpec, changes: &[Change]) -> BTreeSet<String> {
         let mut ids = BTreeSet::new();
         for (plugin, release) in &spec.finishing {
@@ -362,14 +382,12 @@ impl ConfigWorker {
                 continue;
             };
             let is_new = |path: &str| path.starts_with("config.") && !former.has_field(path);
-            let updates = changes
-                .iter()
-                .filter(|change| change.plugin == *plugin && change.action == Action::Update);
-            ids.extend(
-                updates
-                    .filter(|change| change.fields.iter().all(|field| is_new(&field.path)))
-                    .map(|change| change.id.clone()),
-            );
+            for change in changes {
+                let is_update = change.plugin == *plugin && change.action == Action::Update;
+                if is_update && change.fields.iter().all(|field| is_new(&field.path)) {
+                    ids.insert(change.id.clone());
+                }
+            }
         }
         ids
     }
@@ -382,39 +400,61 @@ impl ConfigWorker {
         window: &WriteWindow<'_>,
         secrets: &BTreeMap<String, Secrets>,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
-        let requests = batch.iter().map(|write| async move {
-            let subject = subject(&due[write.change]);
-            window.ensure_open()?;
-            let Some(body) = &write.body else {
-                self.gateway.delete_entity(&write.id).await?;
-                tracing::info!(id = %write.id, "plugin configuration deleted");
-                return Ok(None);
-            };
-            let body = body.to_value();
-            match self.gateway.put_entity(&to_entity(&body)).await {
-                Ok(()) => tracing::info!(id = %write.id, "plugin configuration written"),
-                Err(why) if why.code == Code::ENTITY_REFUSED => {
-                    let why = scrub_rejection(secrets, &subject, &body, &why);
-                    tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
-                    return Ok(Some((write.id.clone(), why)));
-                }
-                Err(transient) => return Err(transient),
-            }
-            Ok(None)
-        });
-        let answers: Vec<_> = stream::iter(Vec::from_iter(requests))
+        let mut requests = Vec::new();
+        for write in batch {
+            requests.push(self.write_entity(write, &due[write.change], window, secrets));
+        }
+        let answers: Vec<_> = stream::iter(requests)
             .buffer_unordered(CONCURRENT_WRITES)
             .collect()
             .await;
 
         let mut refused = BTreeMap::new();
         for answer in answers {
-            if let Some((id, why)) = answer? {
+            if let Some(Refusal { id, why }) = answer? {
                 refused.insert(id, why);
             }
         }
         Ok(refused)
     }
+
+    /// Writes or deletes one entity. Returns Kong's refusal if there is one. Any other error may
+    /// pass by itself, and fails the round.
+    async fn write_entity(
+        &self,
+        write: &Write,
+        change: &Change,
+        window: &WriteWindow<'_>,
+        secrets: &BTreeMap<String, Secrets>,
+    ) -> Result<Option<Refusal>, Failure> {
+        window.extend()?;
+        let Some(body) = &write.body else {
+            self.gateway.delete_entity(&write.id).await?;
+            tracing::info!(id = %write.id, "plugin configuration deleted");
+            return Ok(None);
+        };
+
+        let body = body.to_value();
+        match self.gateway.put_entity(&to_entity(&body)).await {
+            Ok(()) => {
+                tracing::info!(id = %write.id, "plugin configuration written");
+                Ok(None)
+            }
+            Err(why) if why.code == Code::ENTITY_REFUSED => {
+                let why = scrub_rejection(secrets, &subject(change), &body, &why);
+                tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
+                let id = write.id.clone();
+                Ok(Some(Refusal { id, why }))
+            }
+            Err(transient) => Err(transient),
+        }
+    }
+}
+
+/// An entity that Kong does not accept.
+struct Refusal {
+    id: String,
+    why: Failure,
 }
 
 /// Tells which of Kong's entities this round may overwrite.
@@ -450,11 +490,13 @@ fn compare_entries(
         .filter(|(_, entry)| !task.except.contains(&entry.name))
         .collect();
 
+    // Every entry, from the first one on, may be skipped if it has a problem.
     let first_skippable = 0;
     let adopt = false;
     let (mut comparison, unusable) =
         compare_usable(wanted, first_skippable, &set.owned, kong, adopt);
-    // Adopting an entity writes kctl's tag. After that, a missing tag is no difference.
+    // kctl tags an entity in the revision that adopts it. A tag that others remove later is not
+    // reported as drift.
     comparison
         .changes
         .retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
@@ -583,8 +625,8 @@ impl<'a> WriteWindow<'a> {
         }
     }
 
-    /// Fails after a gap in the lease. Otherwise extends the window to the lease's present end.
-    fn ensure_open(&self) -> Result<(), Failure> {
+    /// Extends the window to the present end of the lease. Fails if the window has closed.
+    fn extend(&self) -> Result<(), Failure> {
         let mut until = self.until.lock();
         if until.is_none_or(|until| until <= Instant::now()) {
             return Err(Failure::new(
@@ -598,9 +640,10 @@ impl<'a> WriteWindow<'a> {
     }
 }
 
-/// Splits ordered writes into batches whose writes do not depend on each other: an entity with an
-/// instance name is written alone, and deletions are apart from the creations that take their
-/// place.
+/// Splits ordered writes into batches. The writes of one batch may run in any order.
+///
+/// Instance names are unique in Kong, so an entity that has one is written alone. Deletions never
+/// share a batch with other writes, which may need the place that a deletion frees.
 fn split_into_batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
     let is_named = |write: &Write| {
         let change = &changes[write.change];

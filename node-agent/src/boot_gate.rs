@@ -10,9 +10,11 @@
 //! 4. Test that Kong can load them.
 //! 5. Write kong.conf.
 //!
-//! It does not run `kong prepare` and signals no process: Kong's own unit prepares, in the
-//! environment that only it knows. An agent that starts later finds everything in place and proves
-//! it without a reload.
+//! The gate signals no process, and leaves `kong prepare` to Kong's own systemd unit, which alone
+//! has Kong's environment variables. An agent that starts later needs no reload.
+//!
+//! The *ledger* is the agent's state file, and keeps the last known spec. A *member* is a server of
+//! the control plane. The *fallback* is a directory of exported plugins for a start without a spec.
 //!
 //! Beside a running agent, the boot gate only deletes stale sockets. A failure keeps Kong from
 //! starting only if a plugin would be missing or broken; see [`Obstacle`].
@@ -143,8 +145,8 @@ pub struct BootGateOptions {
     pub best_effort: bool,
     /// What Kong starts with if no member answers and the node has no earlier spec.
     pub fallback: Option<Fallback>,
-    /// False for a command that needs the plugins of an ephemeral node, but is no node, such as a
-    /// migration job.
+    /// Whether to register an ephemeral node with the cluster. False for a container that only
+    /// needs the plugins, such as a migration job.
     pub registers: bool,
     pub next_step: NextStep,
 }
@@ -255,7 +257,8 @@ pub async fn prepare_node(
     };
     let kong = Kong::with_limits(kong_config, Limits::default());
     let observed = kong.observe().await;
-    if observed.facts.master_pid != 0 {
+    let is_kong_running = observed.facts.master_pid != 0;
+    if is_kong_running {
         return Ok(BootOutcome::unchanged(
             "Kong is already running; nothing was changed",
         ));
@@ -267,20 +270,36 @@ pub async fn prepare_node(
         kong: observed.facts.clone(),
         ..NodeStatus::default()
     };
+    let lookup = look_up_spec(config, wait, options.registers, &mut ledger, status).await;
+
+    // A decommissioned node stays unchanged, except in a container: there kong.conf is new, and
+    // needs the plugins that the node keeps.
+    if is_decommissioned(ledger.record()) && options.next_step == NextStep::Exits {
+        return Ok(BootOutcome::unchanged(DECOMMISSIONED_MESSAGE));
+    }
+    install_plugins(config, options, &kong, observed, &mut ledger, lookup).await
+}
+
+/// Does the steps after the lookup of the spec: chooses the releases, places and tests their files,
+/// and writes kong.conf.
+async fn install_plugins(
+    config: &Config,
+    options: &BootGateOptions,
+    kong: &Kong,
+    observed: KongObservation,
+    ledger: &mut Ledger,
+    lookup: SpecLookup,
+) -> Result<BootOutcome, Obstacle> {
     let SpecLookup {
         no_spec_reason,
         mut sources,
-    } = look_up_spec(config, wait, options.registers, &mut ledger, status).await;
+    } = lookup;
     let record = ledger.record();
-    // A decommissioned node stays unchanged, except in a container: there kong.conf is new, and
-    // needs the plugins that the node keeps.
-    if is_decommissioned(record) && options.next_step == NextStep::Exits {
-        return Ok(BootOutcome::unchanged(DECOMMISSIONED_MESSAGE));
-    }
     let spec =
         choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
 
-    // The fallback decides on the plugins only without a spec, but it always offers its files.
+    // The fallback's list of plugins counts only without a spec. Its files are used with a spec
+    // too, so that a release which it has needs no download.
     let fallback = if spec.is_none() {
         options.fallback.as_ref()
     } else {
@@ -320,9 +339,9 @@ pub async fn prepare_node(
 
     // Link the files, and test that Kong loads them.
     let untested = link_and_test(
-        &kong,
+        kong,
         &packages,
-        &mut ledger,
+        ledger,
         &mut wanted,
         observed.conf_link_dir,
         options.next_step,
@@ -333,6 +352,7 @@ pub async fn prepare_node(
     // recorded as its own.
     ledger.update("ledger.managed", |record| {
         record.managed.extend(managed_names);
+        // Without a spec, the agent completes `managed` when the first one arrives.
         record.takes_over = spec.is_none();
         record.fallback = fallback.map(|fallback| fallback.releases.clone());
     });
@@ -398,8 +418,11 @@ fn choose_plugins(
     Ok(plan.wanted)
 }
 
-/// Gives `wanted` a link directory, and tests it unless Kong's start is the test. Reuses the
-/// directory that kong.conf names if that fits. Returns `Ok(Some(why))` if the test could not run.
+/// Sets `wanted.link_dir` to a directory with links to the releases, and tests that Kong loads
+/// them. Reuses `conf_link_dir`, the one in kong.conf, if it has the right links. Skips the test if
+/// the caller starts Kong next.
+///
+/// Returns the value for [`BootOutcome::untested`].
 async fn link_and_test(
     kong: &Kong,
     packages: &Packages,

@@ -1,9 +1,12 @@
 //! The certificate with which this node authenticates to the control plane.
 //!
 //! The node *joins* by exchanging a join token for its first certificate. The certificate is bound
-//! to the ledger's nonce, so it belongs to one installation of the agent. The agent renews it when
-//! it gets old, or when the cluster has a new authority. Alternatively, the operator provides the
-//! certificate in the files of `[tls]`.
+//! to the *nonce*, the random id of this installation of the agent. The agent renews it when it
+//! gets old, or when the cluster has a new certificate authority. Alternatively, the operator
+//! provides the certificate in the files of `[tls]`.
+//!
+//! [`Material`] is the stored form of certificate, key and trusted authorities. [`Keys`] is the
+//! same in memory, shared with all connections.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -50,6 +53,14 @@ struct JoinCredentials {
     token: Token,
     nonce: String,
     network: Arc<dyn Network>,
+}
+
+/// What the session with the leader has to do after [`Certificates::renew`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AfterRenewal {
+    KeepSession,
+    /// A new authority has issued the certificate, and the leader has to see that.
+    Reconnect,
 }
 
 /// Where the certificates come from.
@@ -111,7 +122,7 @@ impl Certificates {
     }
 
     /// Gets the node's certificate: from its configuration, from an earlier start, or for a token.
-    /// A cluster without encryption needs none. `nonce`: that of the ledger.
+    /// A cluster without encryption needs none.
     ///
     /// # Errors
     /// `JOIN_TOKEN_REQUIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
@@ -130,22 +141,25 @@ impl Certificates {
             nonce: nonce.to_owned(),
             network,
         };
-        let is_unencrypted = !certificates.keys.can_serve()
-            && !config.control_plane.iter().any(|url| is_encrypted(url));
-        match certificates.check(config, nonce) {
-            // Keep the token in case the cluster rejects the certificate.
-            Ok(()) => {
-                *certificates.unused_token.lock() =
-                    read_join_token(config).ok().flatten().map(credentials)
+
+        let Err(needs_token) = certificates.check_belongs_to_installation(config, nonce) else {
+            // The stored certificate is usable. Keep the token in case the cluster rejects it.
+            if let Ok(Some(token)) = read_join_token(config) {
+                *certificates.unused_token.lock() = Some(credentials(token));
             }
-            Err(fault) => match read_join_token(config)? {
-                Some(token) => {
-                    tracing::info!(why = fault.message, "using the join token");
-                    certificates.join(credentials(token)).await?;
-                }
-                None if is_unencrypted => {}
-                None => return Err(fault),
-            },
+            return Ok(certificates);
+        };
+
+        if let Some(token) = read_join_token(config)? {
+            tracing::info!(why = needs_token.message, "using the join token");
+            certificates.join(credentials(token)).await?;
+            return Ok(certificates);
+        }
+
+        let uses_tls = certificates.keys.can_serve()
+            || config.control_plane.iter().any(|url| is_encrypted(url));
+        if uses_tls {
+            return Err(needs_token);
         }
         Ok(certificates)
     }
@@ -180,7 +194,7 @@ impl Certificates {
         } = credentials;
         let subject = Subject::Node(self.node.clone());
         let material = request_certificate(network, &token, &subject, Vec::new(), nonce).await?;
-        self.adopt(material)
+        self.save_and_use(material)
     }
 
     /// Replaces a certificate that the cluster rejects, if the agent has a join token. Tries once
@@ -203,7 +217,7 @@ impl Certificates {
 
     /// Checks that the stored certificate is this installation's. An expired one may still be good
     /// for a renewal.
-    fn check(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
+    fn check_belongs_to_installation(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
         let why = match self.keys.holder() {
             None => "it has no certificate",
             Some(holder) if !holder.is_valid_for_nonce(nonce) => {
@@ -271,7 +285,7 @@ impl Certificates {
     }
 
     /// Stores the material and uses it from now on.
-    fn adopt(&self, material: Material) -> Result<(), Fault> {
+    fn save_and_use(&self, material: Material) -> Result<(), Fault> {
         if let Source::Cluster(file) = &self.source {
             material.save(file)?;
         }
@@ -295,15 +309,20 @@ impl Certificates {
     }
 
     /// Trusts the cluster's certificate authorities in `trusted`. Renews the certificate if it is
-    /// old, or if the newest authority did not issue it. Returns true in the latter case: the
-    /// caller has to reconnect, so that the leader sees the new certificate.
+    /// old, or if the newest authority did not issue it. `trusted` is empty until the leader has
+    /// sent the authorities.
     ///
     /// # Errors
     /// Those of the request; the former certificate still counts.
-    pub async fn renew(&self, trusted: &str, dialer: &Dialer, member: &str) -> Result<bool, Fault> {
+    pub async fn renew(
+        &self,
+        trusted: &str,
+        dialer: &Dialer,
+        member: &str,
+    ) -> Result<AfterRenewal, Fault> {
         self.reread();
         if trusted.is_empty() || !matches!(self.source, Source::Cluster(_)) {
-            return Ok(false);
+            return Ok(AfterRenewal::KeepSession);
         }
         let outcome = self.renew_if_due(trusted, dialer, member).await;
         self.keys.record_renewal(&outcome);
@@ -315,11 +334,11 @@ impl Certificates {
         trusted: &str,
         dialer: &Dialer,
         member: &str,
-    ) -> Result<bool, Fault> {
+    ) -> Result<AfterRenewal, Fault> {
         // Trust the new authorities first: the member may show a certificate of one already.
         let former = self.keys.material();
         if former.trusted != trusted {
-            self.adopt(Material {
+            self.save_and_use(Material {
                 trusted: trusted.to_owned(),
                 ..former
             })?;
@@ -334,7 +353,11 @@ impl Certificates {
         if changes_authority || is_old {
             self.request_renewal(dialer, member).await?;
         }
-        Ok(changes_authority)
+        if changes_authority {
+            Ok(AfterRenewal::Reconnect)
+        } else {
+            Ok(AfterRenewal::KeepSession)
+        }
     }
 
     /// Renews a certificate that expired while the agent or the cluster was off. Members accept an
@@ -362,7 +385,7 @@ impl Certificates {
         let answer = response.map_err(leader::fault)?.into_inner();
         // Always use TLS from now on: the members of a cluster that was encrypted later still have
         // addresses with http://.
-        self.adopt(Material {
+        self.save_and_use(Material {
             chain: answer.chain,
             key,
             trusted: answer.trusted,

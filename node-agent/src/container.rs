@@ -29,7 +29,6 @@ mod settings;
 mod signals;
 mod supervisor;
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -167,12 +166,13 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
         ..
     } = &container;
 
-    let is_running = ProcessTree::of(&prefix).is_some();
-    let _directory_lock = match directory.lock() {
-        // A person runs a command in the container of a node, which is prepared already.
-        Err(_) if is_running && !is_node => match exec(container.build_command()?)? {},
-        lock => lock?,
-    };
+    let is_kong_running = ProcessTree::of(&prefix).is_some();
+    let lock = directory.lock();
+    if lock.is_err() && is_kong_running && !is_node {
+        // A person runs a command in the container of a node, which has its plugins already.
+        return Err(exec(container.build_command()?));
+    }
+    let _directory_lock = lock?;
     Directory::write(&directory.kong_conf(), kong.conf_text())?;
 
     // Get the plugins, and add them to the copy of kong.conf.
@@ -214,7 +214,7 @@ async fn pass_boot_gate(
         signal = signals.next_stop() => Ok(GateEnd::Interrupted(signal)),
         outcome = boot_gate::prepare_node(config, gate) => {
             let outcome = outcome.map_err(boot_gate::Obstacle::into_fault);
-            announce(outcome, gate).map(GateEnd::Passed)
+            accept_and_log_outcome(outcome, gate).map(GateEnd::Passed)
         }
     };
     if gate.registers && !matches!(end, Ok(GateEnd::Passed(_))) {
@@ -234,7 +234,8 @@ struct Container<'a> {
 }
 
 impl Container<'_> {
-    /// Runs a job. Usually the job replaces this process; [`job`] tells when it has to be watched.
+    /// Runs a job. Usually the job replaces this process. If a plugin may be missing or broken, the
+    /// job runs as a child instead, so that this process can explain its failure.
     async fn run_job(
         &self,
         boot_outcome: &BootOutcome,
@@ -246,13 +247,13 @@ impl Container<'_> {
              agent runs"
         );
         let plugins = &boot_outcome.plugins;
-        let is_watched = boot_outcome.is_degraded(gate.best_effort)
+        let may_fail_on_plugin = boot_outcome.is_degraded(gate.best_effort)
             || tokio::select! {
                 signal = signals.next_stop() => return Ok(signal_exit_code(signal.as_raw())),
                 fails = job::fails_to_load(&self.config, &self.kong, plugins) => fails,
             };
-        if !is_watched {
-            match exec(self.build_command()?)? {}
+        if !may_fail_on_plugin {
+            return Err(exec(self.build_command()?));
         }
 
         let code = job::run(self.build_command()?, &self.directory, signals).await?;
@@ -344,7 +345,7 @@ pub fn find_running_kong() -> Option<(KongConfig, PathBuf)> {
 }
 
 /// Logs what the command starts with. With `--best-effort`, it also starts after a failed gate.
-fn announce(
+fn accept_and_log_outcome(
     boot_outcome: Result<BootOutcome, Fault>,
     gate: &BootGateOptions,
 ) -> Result<BootOutcome, Fault> {
@@ -377,9 +378,9 @@ fn announce(
 }
 
 /// Replaces this process with `command`. Returns only if that fails.
-fn exec(mut command: Command) -> Result<Infallible, Fault> {
+fn exec(mut command: Command) -> Fault {
     let error = command.exec();
-    Err(spawn_fault(&command, &error))
+    spawn_fault(&command, &error)
 }
 
 fn spawn_fault(command: &Command, error: &std::io::Error) -> Fault {

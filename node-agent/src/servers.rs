@@ -1,9 +1,13 @@
 //! The plugin servers of releases in Go.
 //!
 //! A plugin in Go is a separate process, which Kong's workers call over a Unix socket. Each reload
-//! gets a server that no older worker uses (I23). A small supervisor, the *keeper*, runs it. Kong
-//! runs the keeper as the server's *query command* before it forks workers, which starts the
-//! server. Each server has a directory, its *home*:
+//! gets a server that no older worker uses (invariant I23), so one release can have several.
+//!
+//! A small supervisor, the *keeper*, runs each server. Before Kong forks its workers, it runs the
+//! server's *query command* to learn about the plugin. kctl sets that command to the keeper, so the
+//! query also starts the server.
+//!
+//! This file creates and reads the directory of a server, its *home*:
 //!
 //! ```text
 //! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
@@ -51,14 +55,14 @@ const RECORD_FILE: &str = "server.json";
 const VARIABLES_FILE: &str = "variables.json";
 /// Hexadecimal digits of the digest that name the first home of a release.
 const ID_DIGITS: usize = 12;
-/// The names of further homes have this many digits of the digest, and then four random ones. So
-/// the socket's path does not grow.
+/// The names of further homes have this many digits of the digest, and then four random digits.
+/// All names are equally long, which matters because the path of a socket is limited.
 const SUCCESSOR_DIGEST_DIGITS: usize = 8;
 /// The kernel's limit for the path of a Unix socket.
 const MAX_SOCKET_PATH_BYTES: usize = 107;
-/// Kong 3.1 to 3.4 use only servers that have a start command. Kong runs this one again when it
-/// ends. It closes its output, because an old worker that reads from it would stay for another ten
-/// seconds.
+/// A start command that does nothing, because Kong 3.1 to 3.4 ignore a server without one. Kong
+/// restarts the command when it ends. Its output is closed, because an old worker that still reads
+/// the output would live for another ten seconds.
 const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
 
 pub type Variables = BTreeMap<String, String>;
@@ -97,7 +101,7 @@ impl From<Rights> for User {
 struct Record {
     plugin: PluginName,
     digest: Digest,
-    /// `None` on a control plane, which runs no server.
+    /// `None` if Kong has the role `control_plane`, and so runs no server.
     user: Option<User>,
     /// Kong's prefix.
     #[serde(default)]
@@ -141,8 +145,8 @@ impl Server {
         }
     }
 
-    /// The server in `home`, if that is a home of the same release. If others have deleted the
-    /// home, its name decides.
+    /// Returns the server in `home` if it belongs to the same release as this one. If `home` was
+    /// deleted, the digits of the digest in its name identify the release.
     pub fn sibling_at(&self, home: &Path) -> Option<Self> {
         let sibling = Self {
             id: home.file_name()?.to_str()?.to_owned(),
@@ -259,9 +263,9 @@ impl Server {
     /// Takes a lock that tells other processes that a successor is being set up. It lasts until the
     /// result is dropped. The lock is on `variables.json`, because other users cannot open that.
     pub fn lock_for_renewal(&self) -> Option<File> {
-        guarded::open(&self.home().join(VARIABLES_FILE))
-            .ok()
-            .filter(lock_with_timeout)
+        let file = guarded::open(&self.home().join(VARIABLES_FILE)).ok()?;
+        let has_lock = lock_with_timeout(&file);
+        has_lock.then_some(file)
     }
 
     /// Whether a process holds the lock of [`Self::lock_for_renewal`].
@@ -414,6 +418,7 @@ pub fn remove(home: &Path) -> Result<(), Failure> {
     }
     fs::remove_dir_all(home)
         .map_err(|error| packages::io_failure("cannot delete", home, &error))?;
+    // Delete the directory of all homes too. This fails while it has other homes.
     let _others_remain = home.parent().map(fs::remove_dir);
     Ok(())
 }

@@ -88,9 +88,10 @@ impl Identity {
         }
     }
 
-    /// What an ephemeral node adds to `Hello`; `None` for a permanent node. It names the plugins
-    /// whose files the node has, and those of `spec`, which it goes on fetching until a new spec
-    /// comes.
+    /// Builds the part of `Hello` that only an ephemeral node, such as a container, sends.
+    ///
+    /// It names the plugins whose files the node has. It also names those that `spec` asks for,
+    /// because the agent goes on fetching them until a new spec arrives.
     pub fn ephemeral(&self, packages: &Packages, spec: Option<&NodeSpec>) -> Option<pb::Ephemeral> {
         let forget_after = self.forget_after?;
         let stored = packages.stored();
@@ -141,8 +142,7 @@ impl Session {
         // Identifies this process in every `Hello`.
         let instance = rand::rng().random();
         let mut failures: u32 = 0;
-        // The agent retries for as long as it lives, so it logs a cause only when that changes.
-        let mut logged_cause = String::new();
+        let mut failure_log = FailureLog::default();
 
         loop {
             let url = search.next_url(|position| self.members.at(position));
@@ -152,13 +152,15 @@ impl Session {
                 end = self.connect(&url, instance, unreachable_leader) => Some(end),
             };
 
-            // The connection closes once nothing refers to it.
+            // Drop the handle that downloads share, so that the connection closes.
             self.current
                 .send_if_modified(|current| current.channel.take().is_some());
             let Some(end) = end else { return };
             if let SessionEnd::Unauthenticated(fault) | SessionEnd::Refused(fault) = &end {
                 self.rejection.send_replace(Some(fault.clone()));
             }
+
+            failure_log.record(&url, &end);
 
             // How the stream has ended decides which member comes next.
             failures = failures.saturating_add(1);
@@ -167,39 +169,14 @@ impl Session {
                 SessionEnd::Closed => {
                     search.record_success(&url);
                     failures = 0;
-                    logged_cause.clear();
                 }
-                SessionEnd::Unauthenticated(fault) => {
-                    // Compare the code, because the message contains the time.
-                    if logged_cause != fault.code {
-                        tracing::error!(
-                            %url, %fault, hint = fault.hint,
-                            "no session with these credentials; retrying"
-                        );
-                        logged_cause = fault.code.into();
-                    }
+                SessionEnd::Unauthenticated(_) => {
                     shutdown
                         .run_until_cancelled(Box::pin(self.certificates.rejoin()))
                         .await;
                 }
-                SessionEnd::Refused(fault) => {
-                    if logged_cause != fault.code {
-                        tracing::error!(
-                            %url, %fault, hint = fault.hint,
-                            "the control plane rejects this agent"
-                        );
-                        logged_cause = fault.code.into();
-                    }
-                }
-                SessionEnd::Failed(why) => {
-                    search.record_failure(&url);
-                    if why == logged_cause {
-                        tracing::debug!(%url, %why, "no session");
-                    } else {
-                        tracing::warn!(%url, %why, "no session with the control plane; retrying");
-                        logged_cause = why;
-                    }
-                }
+                SessionEnd::Refused(_) => {}
+                SessionEnd::Failed(_) => search.record_failure(&url),
             }
 
             if !search.is_redirected() || failures > MAX_IMMEDIATE_REDIRECTS {
@@ -273,7 +250,7 @@ impl Session {
         let mut member =
             AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
-        // `-` matches no leader, so a follower always redirects.
+        // A follower redirects unless its leader is the one in this header. `-` matches no leader.
         if let Ok(unreachable_leader) = unreachable_leader.unwrap_or("-").parse() {
             request
                 .metadata_mut()
@@ -281,18 +258,7 @@ impl Session {
         }
         let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),
-            Err(status) => match leader::fault(status) {
-                // Without a certificate, the cause may be that the cluster is encrypted now.
-                fault
-                    if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() =>
-                {
-                    return SessionEnd::Failed(format!(
-                        "{}: {CLOSED_WITHOUT_TLS_HINT}",
-                        Code::UNREACHABLE
-                    ));
-                }
-                fault => return fault.into(),
-            },
+            Err(status) => return self.explain_failed_call(leader::fault(status)),
         };
 
         let welcome = match self.receive_welcome(&mut incoming).await {
@@ -307,6 +273,15 @@ impl Session {
         OpenStream::new(self, &welcome, &outgoing, status)
             .serve(&mut incoming)
             .await
+    }
+
+    /// Converts the error of a stream that did not open. If the node has no certificate, the cause
+    /// may be that the cluster is encrypted now.
+    fn explain_failed_call(&self, fault: Fault) -> SessionEnd {
+        if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() {
+            return SessionEnd::Failed(format!("{}: {CLOSED_WITHOUT_TLS_HINT}", Code::UNREACHABLE));
+        }
+        fault.into()
     }
 
     async fn receive_welcome(
@@ -327,6 +302,47 @@ impl Session {
             }
             ControlBody::Refused(refused) => Err(refused.into()),
             _ => Err(SessionEnd::Failed("unexpected first answer".into())),
+        }
+    }
+}
+
+/// Logs why sessions fail. The agent retries for as long as it lives, so a cause is logged only if
+/// it differs from the last one.
+#[derive(Default)]
+struct FailureLog {
+    /// The last cause; empty after a session that worked. For a fault this is only its code,
+    /// because the message may contain the time.
+    logged_cause: String,
+}
+
+impl FailureLog {
+    fn record(&mut self, url: &str, end: &SessionEnd) {
+        match end {
+            SessionEnd::Redirected(_) => {}
+            SessionEnd::Closed => self.logged_cause.clear(),
+            SessionEnd::Unauthenticated(fault) | SessionEnd::Refused(fault)
+                if self.logged_cause == fault.code => {}
+            SessionEnd::Unauthenticated(fault) => {
+                tracing::error!(
+                    %url, %fault, hint = fault.hint,
+                    "no session with these credentials; retrying"
+                );
+                self.logged_cause = fault.code.clone().into();
+            }
+            SessionEnd::Refused(fault) => {
+                tracing::error!(
+                    %url, %fault, hint = fault.hint,
+                    "the control plane rejects this agent"
+                );
+                self.logged_cause = fault.code.clone().into();
+            }
+            SessionEnd::Failed(why) if *why == self.logged_cause => {
+                tracing::debug!(%url, %why, "no session");
+            }
+            SessionEnd::Failed(why) => {
+                tracing::warn!(%url, %why, "no session with the control plane; retrying");
+                self.logged_cause.clone_from(why);
+            }
         }
     }
 }

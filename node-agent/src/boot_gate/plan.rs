@@ -1,6 +1,9 @@
 //! Decides which plugins a Kong that starts now should load. This is the boot gate's pure part.
 //!
-//! The inputs are the spec and the ledger, whose `proven` list is the last one that Kong has run.
+//! The inputs are the spec (the node's desired state) and the ledger (the agent's state file). The
+//! ledger's `proven` list has the releases that Kong last ran, and `managed` has the names that
+//! kctl has added to Kong's `plugins` setting. In the result, `listed` plugins must be in that
+//! setting, and `unlisted` ones are removed from it.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::spec::NodeSpec;
@@ -21,16 +24,13 @@ pub struct BootPlan {
 /// their last proven release. `conf_plugins` is the `plugins` setting of kong.conf.
 pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
-    let not_in_spec = record
-        .proven
-        .listed
-        .iter()
-        .filter(|(plugin, _)| !spec.plugins.contains_key(*plugin));
-    plan.wanted
-        .listed
-        .extend(not_in_spec.map(|(plugin, release)| (plugin.clone(), release.clone())));
+    for (plugin, release) in &record.proven.listed {
+        if !spec.plugins.contains_key(plugin) {
+            plan.wanted.listed.insert(plugin.clone(), release.clone());
+        }
+    }
 
-    for (plugin, wanted) in &spec.plugins {
+    for (plugin, plugin_spec) in &spec.plugins {
         let is_managed = record.managed.contains(plugin);
         if !is_managed && conf_plugins.iter().any(|name| name == plugin.as_str()) {
             plan.notes.push(format!(
@@ -39,8 +39,8 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
             continue;
         }
 
-        let failure = record.attempts.failure(plugin, wanted.grant);
-        let release = match (&wanted.enabled, failure) {
+        let failure = record.attempts.failure(plugin, plugin_spec.grant);
+        let release = match (&plugin_spec.enabled, failure) {
             (Some(_), Some(failure)) => {
                 plan.notes.push(format!(
                     "{plugin} failed on this node before ({failure}), so its last proven \
@@ -48,7 +48,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
                 ));
                 record.proven.listed.get(plugin)
             }
-            (None, _) if record.attempts.was_in_use(plugin, wanted.grant) => {
+            (None, _) if record.attempts.was_in_use(plugin, plugin_spec.grant) => {
                 plan.notes.push(format!(
                     "Kong's configuration still used {plugin}, so the agent removes it later"
                 ));
@@ -57,27 +57,27 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
             (enabled, _) => enabled.as_ref(),
         };
 
-        // Only kctl's own plugins are dropped. One that is given back to the user, after the
-        // rollback of a takeover, stays in `plugins`.
+        // Remove only the names that kctl has added. If kctl took the plugin over from the user
+        // and that operation is rolled back, the name stays for the user's own copy.
         if let Some(release) = release {
             plan.wanted.listed.insert(plugin.clone(), release.clone());
-        } else if is_managed && !record.takeovers.gives_back(plugin, wanted) {
+        } else if is_managed && !record.takeovers.gives_back(plugin, plugin_spec) {
             plan.wanted.unlisted.insert(plugin.clone());
         }
     }
     plan
 }
 
-/// Records that kong.conf has `wanted` now. The agent then proves all of it at once, and does not
-/// try the plugins one by one.
+/// Records in the ledger that kong.conf has `wanted` now. After Kong's start, the agent then checks
+/// the whole list at once, instead of enabling the plugins one by one.
 pub fn record_arranged(
     record: &mut LedgerState,
     spec: &NodeSpec,
     wanted: &WantedPlugins,
     is_ephemeral: bool,
 ) {
-    // The supervisor of a permanent node may still start the prepared configuration, so only a
-    // running Kong proves a removal.
+    // Do not record a removal on a permanent node. Its service manager may start Kong from the
+    // files of an earlier `kong prepare`, which still list the plugin.
     let removes_plugin = record
         .proven
         .listed
@@ -96,6 +96,7 @@ pub fn record_arranged(
 /// As [`plan`], but a restarted container gets the same plugins as a new one. It keeps none that
 /// the spec does not name, and takes the group's release of a plugin that the user has listed too.
 pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
+    // With no names from kong.conf, no plugin counts as the user's.
     let mut plan = plan(spec, record, &[]);
     // A decommissioned (`released`) node keeps all its plugins.
     plan.wanted
@@ -104,8 +105,10 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     plan
 }
 
-/// Takes the plugins of the fallback. With `best_effort`, the releases of an earlier start replace
-/// them, unless that start used a fallback too.
+/// Plans a start without a spec, with the plugins of the `fallback` directory if there is one.
+///
+/// With `best_effort`, the releases of the last start are added, and win over the fallback's. But
+/// releases that came from an earlier fallback never replace those of the present one.
 pub fn without_spec(
     record: &LedgerState,
     fallback: Option<&Fallback>,
@@ -115,7 +118,8 @@ pub fn without_spec(
         .map(|fallback| fallback.releases.clone())
         .unwrap_or_default();
     let last_start_used_fallback = record.fallback.as_ref() == Some(&record.proven.listed);
-    if best_effort && (fallback.is_none() || !last_start_used_fallback) {
+    let is_last_start_superseded = fallback.is_some() && last_start_used_fallback;
+    if best_effort && !is_last_start_superseded {
         listed.extend(record.proven.listed.clone());
     }
     BootPlan {

@@ -40,6 +40,16 @@ pub(super) struct SpecLookup {
     pub sources: Vec<Box<dyn ArtifactSource>>,
 }
 
+impl SpecLookup {
+    /// The outcome if no member could be reached, so that there is no source of files either.
+    fn failed(reason: NoSpecReason) -> Self {
+        Self {
+            no_spec_reason: Some(reason),
+            sources: Vec::new(),
+        }
+    }
+}
+
 /// Why the boot gate has no current spec.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum NoSpecReason {
@@ -74,9 +84,7 @@ impl NoSpecReason {
 }
 
 /// Records the node's spec in the ledger, if a member gives one within `wait`.
-///
-/// An ephemeral node registers if it can, because running operations then wait for it. But it does
-/// not depend on that.
+/// `registers` is false for a container that only needs the plugins, such as a migration job.
 pub(super) async fn look_up_spec(
     config: &Config,
     wait: Duration,
@@ -84,23 +92,30 @@ pub(super) async fn look_up_spec(
     ledger: &mut Ledger,
     status: NodeStatus,
 ) -> SpecLookup {
-    if !config.ephemeral {
-        return register(config, wait, ledger, status).await;
+    if config.ephemeral {
+        look_up_for_ephemeral_node(config, wait, registers, ledger, status).await
+    } else {
+        register(config, wait, ledger, status).await
     }
+}
 
+/// Asks for the spec without registering, and then tries to register too. Running operations wait
+/// for a registered node, but Kong may start even if the registration fails.
+async fn look_up_for_ephemeral_node(
+    config: &Config,
+    wait: Duration,
+    registers: bool,
+    ledger: &mut Ledger,
+    status: NodeStatus,
+) -> SpecLookup {
     // First ask without registering.
     let identity = Identity::new(config, ledger.record());
     let mut sources = match unregistered::list_sources(config, &identity) {
         Ok(sources) => sources,
-        Err(fault) => {
-            return SpecLookup {
-                no_spec_reason: Some(NoSpecReason::CannotAsk(fault)),
-                sources: Vec::new(),
-            };
-        }
+        Err(fault) => return SpecLookup::failed(NoSpecReason::CannotAsk(fault)),
     };
 
-    // A node with an earlier spec does not keep its Kong waiting.
+    // A node with an earlier spec asks only once, because Kong can start with that spec.
     let retry_time = if ledger.record().spec.is_some() {
         Duration::ZERO
     } else {
@@ -113,16 +128,13 @@ pub(super) async fn look_up_spec(
         Err(fault)
             if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE =>
         {
-            return SpecLookup {
-                no_spec_reason: Some(NoSpecReason::Unavailable(fault)),
-                sources: Vec::new(),
-            };
+            return SpecLookup::failed(NoSpecReason::Unavailable(fault));
         }
         Err(fault) => Some(NoSpecReason::Rejected(fault)),
     };
 
     // Then try to register. If that works, its spec and its sources come first.
-    let mut all_sources = Vec::new();
+    let mut all_sources: Vec<Box<dyn ArtifactSource>> = Vec::new();
     if registers {
         let registration = register(config, wait.min(REGISTER_TIMEOUT), ledger, status).await;
         if let Some(why) = registration.no_spec_reason {
@@ -135,11 +147,9 @@ pub(super) async fn look_up_spec(
 
     // Registering may have used up the token. So list the members again, with the new certificate.
     sources.extend(unregistered::list_sources(config, &identity).unwrap_or_default());
-    all_sources.extend(
-        sources
-            .into_iter()
-            .map(|source| Box::new(source) as Box<dyn ArtifactSource>),
-    );
+    for source in sources {
+        all_sources.push(Box::new(source));
+    }
     SpecLookup {
         no_spec_reason,
         sources: all_sources,
@@ -218,9 +228,13 @@ async fn register(
         }
         Err(fault) => Err(NoSpecReason::CannotAsk(fault)),
     };
-    // If joining has failed, report that: it is the cause of the later failure.
+    let no_spec_reason = match outcome {
+        Ok(()) => None,
+        // If joining has failed, report that: it is the cause of the later failure.
+        Err(session_failure) => Some(join_failure.unwrap_or(session_failure)),
+    };
     SpecLookup {
-        no_spec_reason: outcome.err().map(|reason| join_failure.unwrap_or(reason)),
+        no_spec_reason,
         sources,
     }
 }
@@ -242,13 +256,15 @@ async fn receive_spec(
         watch::channel(CurrentMember::configured(&members.configured(0)));
 
     // Downloads try the member that the session ends up with first, and then every member.
-    let others = members
-        .all()
-        .into_iter()
-        .map(|url| watch::channel(CurrentMember::configured(&url)).1);
-    for current in std::iter::once(session_member).chain(others) {
+    sources.push(Box::new(Downloads {
+        current: session_member,
+        dialer: dialer.clone(),
+    }));
+    for url in members.all() {
+        // Without a sender, this channel always names the same member.
+        let (_, fixed_member) = watch::channel(CurrentMember::configured(&url));
         sources.push(Box::new(Downloads {
-            current,
+            current: fixed_member,
             dialer: dialer.clone(),
         }));
     }
@@ -283,11 +299,13 @@ async fn receive_spec(
     // Do not wait for a connection attempt that is still in progress.
     session_task.abort();
 
-    match first_spec {
-        Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(NoSpecReason::BadSpec),
-        Ok(None) | Err(_) => Err(last_rejection
-            .borrow()
-            .clone()
-            .map_or(NoSpecReason::Silence(wait), NoSpecReason::Rejected)),
+    if let Ok(Some(spec)) = first_spec {
+        ledger.accept(spec).map_err(NoSpecReason::BadSpec)?;
+        return Ok(());
+    }
+    let rejection = last_rejection.borrow().clone();
+    match rejection {
+        Some(fault) => Err(NoSpecReason::Rejected(fault)),
+        None => Err(NoSpecReason::Silence(wait)),
     }
 }

@@ -1,5 +1,8 @@
-//! Gets the spec and the files for an ephemeral node without registering it. That needs no write to
-//! the log, so any one member can answer, and the join token serves in place of a certificate.
+//! Gets the spec and the plugin files for an ephemeral node, such as a container, without
+//! registering the node. The boot gate uses this before Kong starts.
+//!
+//! These requests write nothing to the Raft log, so any *member* (server of the control plane) can
+//! answer them, even without a leader. The join token serves in place of a certificate.
 
 use std::path::Path;
 use std::time::Duration;
@@ -46,7 +49,7 @@ struct SpecAnswer {
     is_current: bool,
 }
 
-/// All members that the node knows.
+/// Prepares a request, with the node's credentials, for each member that the node knows.
 pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
     let stored = Certificates::load(config)?;
     let has_own_certificate = stored
@@ -55,7 +58,8 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
         .is_some_and(|holder| holder.is_valid_for_nonce(&identity.nonce));
     let token = certificates::read_join_token(config)?;
 
-    // Without a usable certificate, the node recognizes the members by the token's pin.
+    // Without a usable certificate, the node verifies the members by the fingerprint (the *pin*)
+    // that the token contains.
     let certificates = match &token {
         Some(token) if !has_own_certificate || stored.keys().expired_at().is_some() => {
             let pins = token.pin().into_iter().collect();
@@ -107,7 +111,7 @@ pub(super) async fn request_spec(
                 sources.swap(0, member);
                 return Ok(spec);
             }
-            // Also after a rejection: a new cluster may not have stored its tokens yet.
+            // Retry even after a rejection: a new cluster may not have stored its tokens yet.
             Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
             Err(fault) => return Err(fault),
         }
@@ -157,16 +161,21 @@ async fn ask_all_members(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fa
         }
     }
 
-    specs
+    let newest = specs
         .into_iter()
-        .max_by_key(|(_, spec)| (spec.epoch, spec.generation))
-        .ok_or_else(|| {
-            // A rejection explains more than a member that is unavailable.
-            let best_fault = faults
-                .into_iter()
-                .min_by_key(|fault| fault.code.class() == Class::Unavailable);
-            best_fault.unwrap_or_else(|| Fault::new(Code::UNREACHABLE, "the node knows no member"))
-        })
+        .max_by_key(|(_, spec)| (spec.epoch, spec.generation));
+    newest.ok_or_else(|| choose_fault_to_report(&faults))
+}
+
+/// Prefers a rejection, which explains more than a member that is unavailable.
+fn choose_fault_to_report(faults: &[Fault]) -> Fault {
+    let rejection = faults
+        .iter()
+        .find(|fault| fault.code.class() != Class::Unavailable);
+    match rejection.or(faults.first()) {
+        Some(fault) => fault.clone(),
+        None => Fault::new(Code::UNREACHABLE, "the node knows no member"),
+    }
 }
 
 impl BootSource {

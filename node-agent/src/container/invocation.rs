@@ -141,27 +141,30 @@ mod tests {
 
     #[test]
     fn only_a_kong_in_the_foreground_is_a_node() {
-        let off = &[("KONG_NGINX_DAEMON", "off")][..];
-        let on = &[("KONG_NGINX_DAEMON", "on")][..];
-        for (line, conf, variables, is_node) in [
-            ("/docker-entrypoint.sh kong docker-start", "", &[][..], true),
-            ("/bin/bash /entrypoint.sh kong start", "", &[], true),
-            ("/entrypoint.sh kong start", "", on, false),
-            ("kong start", "", &[], false),
-            ("su-exec kong /usr/local/bin/kong start", "", off, true),
-            ("kong start", "nginx_daemon = off", &[], true),
-            ("kong start", "nginx_main_daemon = off", &[], true),
-            ("kong start", "nginx_daemon = off", on, false),
-            ("/entrypoint.sh kong migrations up", "", off, false),
-            ("/entrypoint.sh /bin/bash -c start", "", off, false),
-            ("kong", "", off, false),
-        ] {
-            assert_eq!(
-                invocation(line).is_node(&settings(conf, variables)),
-                is_node,
-                "{line}, {conf}"
-            );
-        }
+        let defaults = settings("", &[]);
+        let daemon_off = settings("", &[("KONG_NGINX_DAEMON", "off")]);
+        let daemon_on = settings("", &[("KONG_NGINX_DAEMON", "on")]);
+
+        // The entrypoint keeps Kong in the foreground, unless the variable asks for a daemon.
+        assert!(invocation("/docker-entrypoint.sh kong docker-start").is_node(&defaults));
+        assert!(invocation("/bin/bash /entrypoint.sh kong start").is_node(&defaults));
+        assert!(!invocation("/entrypoint.sh kong start").is_node(&daemon_on));
+
+        // Without the entrypoint, a setting has to turn the daemon off.
+        let start = invocation("kong start");
+        assert!(!start.is_node(&defaults));
+        assert!(invocation("su-exec kong /usr/local/bin/kong start").is_node(&daemon_off));
+        assert!(start.is_node(&settings("nginx_daemon = off", &[])));
+        assert!(start.is_node(&settings("nginx_main_daemon = off", &[])));
+
+        // The variable wins over kong.conf.
+        let overridden = settings("nginx_daemon = off", &[("KONG_NGINX_DAEMON", "on")]);
+        assert!(!start.is_node(&overridden));
+
+        // These commands do not start Kong.
+        assert!(!invocation("/entrypoint.sh kong migrations up").is_node(&daemon_off));
+        assert!(!invocation("/entrypoint.sh /bin/bash -c start").is_node(&daemon_off));
+        assert!(!invocation("kong").is_node(&daemon_off));
     }
 
     #[test]

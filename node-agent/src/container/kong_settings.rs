@@ -1,8 +1,12 @@
 //! Kong's settings in a container: the user's kong.conf, if there is one, and `KONG_…` variables.
 //!
-//! A variable overrides kong.conf, so the settings that kctl changes move from their variables into
-//! a copy of that file. The agent edits the copy and does not get these variables. Kong starts with
-//! the user's command and file, and gets the edited values as variables.
+//! The agent changes settings by editing kong.conf, but a variable would override its edit. So
+//! `kctl node-agent run` takes three steps:
+//!
+//! 1. It copies kong.conf, and *moves* the variables that kctl may have to change into the copy.
+//! 2. It lets kctl edit the copy. The agent runs without the moved variables.
+//! 3. It starts Kong with the user's own command and file, and passes the edited values as
+//!    variables ([`KongSettings::start_variables`]).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -62,11 +66,13 @@ impl KongSettings {
     /// `CONF_UNPARSABLE`, `CONF_TOO_LARGE`, `UNMANAGED_VALUE`.
     pub fn new(text: &[u8], variables: Variables) -> Result<Self, Fault> {
         let mut conf = KongConf::parse(&[HEADER, text].concat()).map_err(to_fault)?;
-        let mut moved: BTreeSet<String> = EDITED
-            .into_iter()
-            .map(effective::variable)
-            .flat_map(|name| [format!("{name}_FILE"), name])
-            .collect();
+        // The variables of these settings count as moved even if they are not set.
+        let mut moved = BTreeSet::new();
+        for key in EDITED {
+            let name = effective::variable(key);
+            moved.insert(format!("{name}_FILE"));
+            moved.insert(name);
+        }
 
         for (name, value) in variables
             .iter()
@@ -140,7 +146,7 @@ impl KongSettings {
         for key in keys {
             variables.push((effective::variable(&key), edited.get(&key)));
         }
-        // The content of these files is part of the values above.
+        // Unset `KONG_…_FILE`, because the values above include the content of these files.
         for key in EDITED {
             variables.push((format!("{}_FILE", effective::variable(key)), None));
         }
@@ -177,6 +183,7 @@ mod tests {
             ("KONG_PLUGINS", "bundled,\n  mine\n"),
             ("KONG_LUA_PACKAGE_PATH", ""),
             ("KONG_NGINX_HTTP_LUA_SHARED_DICT", "a#b 1m"),
+            // kong.conf cannot hold a value of two lines, so this one stays a variable.
             ("KONG_NGINX_PROXY_ADD_HEADER", "a 1;\nadd_header b 2"),
             ("KONG_PG_PASSWORD", "secret"),
         ];

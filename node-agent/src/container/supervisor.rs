@@ -56,12 +56,15 @@ pub struct Exit {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// No master runs yet. An agent would take Kong for down, and change files that Kong is
-    /// reading.
-    Starting { warn_at: Option<Instant> },
-    /// A stop signal came before the master.
+    /// No nginx master runs yet. The agent is not started, because it would assume that Kong is
+    /// down and change the files that Kong is reading.
+    Starting {
+        /// When to warn about a slow start; `None` after the warning.
+        warn_at: Option<Instant>,
+    },
+    /// This stop signal arrived before the master ran.
     Cancelled(Signal),
-    /// The master was last seen at this time.
+    /// The master has started, and was last seen at this time.
     Started(Instant),
 }
 
@@ -82,7 +85,8 @@ impl Supervisor {
         let is_running = ProcessTree::of(&prefix).is_some();
         let pid_file = process::pid_file(&prefix);
         if !is_running && let Some((file, _)) = pid_file {
-            let _read_only = guarded::remove_file(&file);
+            // This fails if the prefix is read-only.
+            let _best_effort = guarded::remove_file(&file);
         }
 
         let (command, output) = spawn(command, directory, &Stream::ALL)?;
@@ -110,9 +114,9 @@ impl Supervisor {
             if let Some(code) = self.reap() {
                 break code;
             }
-            self.watch();
+            self.poll_master();
         };
-        self.leave(if code == 0 {
+        self.leave_cluster(if code == 0 {
             Ending::Stopped
         } else {
             Ending::Crashed
@@ -141,7 +145,7 @@ impl Supervisor {
         }
         let is_stop = signals::is_stop(signal);
         if is_stop {
-            self.leave(Ending::Stopped);
+            self.leave_cluster(Ending::Stopped);
         }
 
         match self.find_kong() {
@@ -149,7 +153,8 @@ impl Supervisor {
                 self.phase = Phase::Started(Instant::now());
                 process::signal(tree.master.pid, signal);
             }
-            // No request needs draining, and an entrypoint in bash ignores SIGQUIT.
+            // Without a master there are no requests to finish. Send TERM whatever the signal was,
+            // because an entrypoint in bash ignores QUIT.
             None if is_stop => {
                 self.phase = Phase::Cancelled(signal);
                 descendants().for_each(|pid| process::signal(pid, Signal::TERM));
@@ -174,9 +179,9 @@ impl Supervisor {
     }
 
     /// Checks on Kong's master, and keeps the agent running while the master does.
-    fn watch(&mut self) {
+    fn poll_master(&mut self) {
         let Some(tree) = self.find_kong() else {
-            return self.watch_without_master();
+            return self.handle_missing_master();
         };
         // The master has come up despite a stop signal, so it gets that signal now.
         if let Phase::Cancelled(signal) = self.phase {
@@ -185,14 +190,14 @@ impl Supervisor {
         self.phase = Phase::Started(Instant::now());
 
         if tree.is_quitting() {
-            self.leave(Ending::Stopped);
+            self.leave_cluster(Ending::Stopped);
         }
         if let Some(agent) = &mut self.agent {
             agent.keep_running();
         }
     }
 
-    fn watch_without_master(&mut self) {
+    fn handle_missing_master(&mut self) {
         match self.phase {
             Phase::Starting { warn_at: Some(at) } if at <= Instant::now() => {
                 let prefix = self.prefix.display();
@@ -203,7 +208,7 @@ impl Supervisor {
                 self.phase = Phase::Starting { warn_at: None };
             }
             Phase::Started(last_seen) if last_seen.elapsed() > EXIT_GRACE_PERIOD => {
-                self.leave(Ending::Crashed)
+                self.leave_cluster(Ending::Crashed)
             }
             Phase::Starting { .. } | Phase::Cancelled(_) | Phase::Started(_) => {}
         }
@@ -224,8 +229,8 @@ impl Supervisor {
         }
     }
 
-    /// Ends the agent and says goodbye, unless the node has left already.
-    fn leave(&mut self, ending: Ending) {
+    /// Kills the agent, and tells the cluster that the node leaves. Only the first call counts.
+    fn leave_cluster(&mut self, ending: Ending) {
         let Some(agent) = self.agent.take() else {
             return;
         };
@@ -238,8 +243,8 @@ impl Supervisor {
     }
 }
 
-/// Starts the command with a copy of these streams. Returns its pid, and the threads that pass them
-/// on.
+/// Starts the command, and forwards each of `streams` to the container's log and to a file in
+/// `directory`. Returns the command's pid and the forwarding threads.
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.

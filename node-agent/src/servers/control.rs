@@ -3,6 +3,9 @@
 //! The server is not a child of this process: its [`keeper`] runs and restarts it. So this file
 //! finds it through its socket, the keeper's lock, and command lines in `/proc`. Every function may
 //! block.
+//!
+//! [`Server::user`] is `None` if no server should run, as on Kong's control planes. Starting or
+//! testing such a server does nothing.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};
@@ -33,6 +36,14 @@ const MIN_PREFLIGHT_UPTIME: Duration = Duration::from_millis(300);
 /// How long a server may take to end by itself.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What to do if a server exits before it listens.
+#[derive(Clone, Copy, PartialEq)]
+enum OnExit {
+    /// Keep waiting, because the keeper starts it again.
+    WaitForRestart,
+    Fail,
+}
 
 impl Server {
     /// Whether its keeper or the server itself runs.
@@ -81,7 +92,7 @@ impl Server {
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`, with the server's last output.
     pub fn start(&self) -> Result<(), Failure> {
-        self.start_and_wait(u64::MAX, START_TIMEOUT)
+        self.start_and_wait(OnExit::WaitForRestart, START_TIMEOUT)
     }
 
     /// As [`Self::start`], but gives up at the first exit, or after `limit`.
@@ -89,12 +100,11 @@ impl Server {
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`.
     pub fn start_once(&self, limit: Duration) -> Result<(), Failure> {
-        self.start_and_wait(0, limit)
+        self.start_and_wait(OnExit::Fail, limit)
     }
 
-    /// Starts the keeper and polls the socket. Fails after `limit`, or once the server has exited
-    /// more than `allowed_exits` times.
-    fn start_and_wait(&self, allowed_exits: u64, limit: Duration) -> Result<(), Failure> {
+    /// Starts the keeper, and polls the socket for at most `limit`.
+    fn start_and_wait(&self, on_exit: OnExit, limit: Duration) -> Result<(), Failure> {
         let Some(user) = self.user() else {
             return Ok(());
         };
@@ -111,9 +121,9 @@ impl Server {
 
         while self.connect().is_err() {
             let exits = self.exits();
-            let new_exits = exits.count.saturating_sub(earlier_exits);
+            let has_exited = exits.count > earlier_exits;
             let is_late = Instant::now() > deadline;
-            if new_exits > allowed_exits || (is_late && new_exits > 0) {
+            if has_exited && (is_late || on_exit == OnExit::Fail) {
                 return Err(self.down_failure(&format!("does not start: it {}", exits.last)));
             } else if is_late {
                 return Err(self.down_failure(&format!(
@@ -126,8 +136,8 @@ impl Server {
         Ok(())
     }
 
-    /// Checks that a server that does not run yet is the plugin that its release describes, and
-    /// that it starts and stays up.
+    /// Tests a release before Kong gets it: the executable must describe the expected plugin,
+    /// start, and stay up for a moment. It is stopped afterwards. A running server is not tested.
     ///
     /// # Errors
     /// `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
@@ -298,14 +308,18 @@ impl Server {
         let args = Process::new(pid.as_raw_pid())
             .and_then(|process| process.cmdline())
             .unwrap_or_default();
-        match &args[..] {
-            [first, ..] if Path::new(first) != program => false,
-            [_, verb] => verb == keeper::KEEP,
-            // All servers of a release have the same program, so their directory tells them apart.
-            [_, flag, work, ..] => {
-                flag == keeper::PREFIX_FLAG && Path::new(work) == self.work_dir()
-            }
-            _ => false,
+        let Some((executable, args)) = args.split_first() else {
+            return false;
+        };
+        if Path::new(executable) != program {
+            return false;
+        }
+        match args {
+            // A keeper. Each server has its own copy of that program.
+            [verb] => verb == keeper::KEEP,
+            // A server. All servers of a release have the same program, but not the same directory.
+            [flag, dir, ..] => flag == keeper::PREFIX_FLAG && Path::new(dir) == self.work_dir(),
+            [] => false,
         }
     }
 

@@ -91,10 +91,14 @@ fn query(server: &Server) -> io::Result<()> {
         .map_err(|failure| io::Error::other(failure.message))?;
 
     // Move the server into Kong's control groups, because a command such as `kong migrations` may
-    // have started it. While no master runs, the caller may become one.
-    let tree = server.prefix().and_then(|prefix| ProcessTree::of(&prefix));
-    let kong_pid = tree.map_or_else(|| std::process::id().cast_signed(), |tree| tree.master.pid);
-    let _the_agent_reports_it = server.join_control_groups(kong_pid);
+    // have started it.
+    let kong_pid = match server.prefix().and_then(|prefix| ProcessTree::of(&prefix)) {
+        Some(tree) => tree.master.pid,
+        // The caller may be a Kong that is starting, and this process is in its control groups.
+        None => std::process::id().cast_signed(),
+    };
+    // The agent makes the same call, and reports a failure.
+    let _best_effort = server.join_control_groups(kong_pid);
 
     io::stdout().write_all(&fs::read(server.files().join(DUMP_FILE))?)
 }
@@ -180,13 +184,13 @@ fn keep(server: &Server) -> io::Result<()> {
             Some(pid) => Ok(ServerProcess::Adopted(pid)),
             None => spawn(server, &program, &output).map(ServerProcess::Child),
         };
-        let exit_reason = match process {
-            Ok(process) => watch(server, &program, process, &mut output),
-            Err(error) => Some(format!("cannot run {} ({error})", program.display())),
+        let end = match process {
+            Ok(process) => supervise(server, &program, process, &mut output),
+            Err(error) => RunEnd::Exited(format!("cannot run {} ({error})", program.display())),
         };
 
         // Stop for good once the home is deleted.
-        let Some(exit_reason) = exit_reason else {
+        let RunEnd::Exited(exit_reason) = end else {
             return Ok(());
         };
         if !has_home(server) {
@@ -195,6 +199,13 @@ fn keep(server: &Server) -> io::Result<()> {
         output.record_exit(&exit_reason);
         sleep(MIN_RESTART_INTERVAL.saturating_sub(started_at.elapsed()));
     }
+}
+
+/// Why one run of the server is over.
+enum RunEnd {
+    /// The server needs a restart, for this reason.
+    Exited(String),
+    HomeDeleted,
 }
 
 enum ServerProcess {
@@ -240,30 +251,31 @@ fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> 
 }
 
 /// Waits until the server ends, and describes how. Kills it if its socket or its home is deleted.
-/// Returns `None` in the latter case.
-fn watch(
+fn supervise(
     server: &Server,
     program: &Path,
     mut process: ServerProcess,
     output: &mut Output,
-) -> Option<String> {
+) -> RunEnd {
     let socket = server.socket();
     let mut has_listened = false;
-    let exit_reason = loop {
+    let end = loop {
         sleep(POLL_INTERVAL);
         output.rotate_if_full();
 
-        let exit_reason = process.poll_exit(server, program);
-        let has_socket = socket.exists();
-        if exit_reason.is_some() || (!has_socket && !has_home(server)) {
-            break exit_reason;
-        } else if has_listened && !has_socket {
-            break Some("lost its socket".to_owned());
+        if let Some(exit_reason) = process.poll_exit(server, program) {
+            break RunEnd::Exited(exit_reason);
         }
-        has_listened |= has_socket;
+        if socket.exists() {
+            has_listened = true;
+        } else if !has_home(server) {
+            break RunEnd::HomeDeleted;
+        } else if has_listened {
+            break RunEnd::Exited("lost its socket".to_owned());
+        }
     };
 
-    // This also ends the processes that the server has left.
+    // Kill the whole process group, because children of the server may still run.
     match process {
         ServerProcess::Adopted(pid) => kill(pid),
         ServerProcess::Child(mut child) => {
@@ -271,7 +283,7 @@ fn watch(
             let _reaped = child.wait();
         }
     }
-    exit_reason
+    end
 }
 
 fn has_home(server: &Server) -> bool {

@@ -1,8 +1,9 @@
 //! Decides which member the agent tries next.
 //!
-//! A session with the leader itself is cheapest. But behind a load balancer or a forwarded port,
-//! the agent reaches only one address. So it asks followers for the leader, and lets them forward
-//! only when it could not reach that leader.
+//! A *member* is a server of the control plane; one of them is the leader. The agent tries them
+//! round-robin, and a follower redirects it to the leader. Behind a load balancer or a forwarded
+//! port, the agent cannot reach the leader's address. It then returns to the address that answered
+//! and names the `unreachable_leader`, so that the follower forwards the session instead.
 #![deny(clippy::disallowed_methods)]
 
 #[derive(Debug)]
@@ -88,6 +89,8 @@ mod tests {
 
     #[test]
     fn an_agent_that_reaches_one_address_gets_a_session_in_four_attempts() {
+        // Only "balancer" answers. The longest way is: another member, the balancer's redirection,
+        // the unreachable leader, and the balancer again, which now forwards the session.
         for position in 0..4 {
             let mut search = MemberSearch::new(position, "balancer".into());
             let mut attempt = || {

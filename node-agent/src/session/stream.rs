@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::{Session, SessionEnd};
+use crate::certificates::AfterRenewal;
 
 /// How many missing acknowledgements make the agent try another member.
 const MAX_MISSED_ACKS: u64 = 3;
@@ -119,11 +120,14 @@ impl<'a> OpenStream<'a> {
 
     /// Sends the status. If the last one was sent a moment ago, first waits for further changes.
     async fn send_status(&mut self) -> Result<(), SessionEnd> {
+        // While a step is in progress, wait for its result, but not beyond the deadline.
         let deadline = self.status_sent_at + PROGRESS_DEBOUNCE;
         let _still_in_progress =
             tokio::time::timeout_at(deadline, self.status.wait_for(is_at_rest))
                 .await
                 .is_err();
+
+        // Even a result keeps a short distance from the last status.
         if self.status_sent_at.elapsed() < RESULT_DEBOUNCE {
             tokio::time::sleep_until(self.status_sent_at + RESULT_DEBOUNCE).await;
         }
@@ -210,8 +214,8 @@ impl<'a> OpenStream<'a> {
             .renew(&self.trusted_authorities, dialer, &member)
             .await
         {
-            Ok(must_reconnect) if must_reconnect => Err(SessionEnd::Closed),
-            Ok(_) => Ok(()),
+            Ok(AfterRenewal::Reconnect) => Err(SessionEnd::Closed),
+            Ok(AfterRenewal::KeepSession) => Ok(()),
             Err(fault) => {
                 tracing::warn!(%fault, "cannot renew this node's certificate; retrying");
                 Ok(())

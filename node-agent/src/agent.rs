@@ -58,7 +58,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// The shortest and the longest pause between two checks for old workers.
 const OLD_WORKER_POLL: RangeInclusive<Duration> =
     Duration::from_millis(10)..=Duration::from_millis(50);
-/// That pause is the time since the last action divided by this, because most old workers end soon.
+/// The pause between two checks for old workers is the time since the last action divided by this.
+/// So the checks are frequent right after a reload, when most old workers end.
 const OLD_WORKER_POLL_DIVISOR: u32 = 50;
 
 /// Where artifacts come from.
@@ -71,7 +72,14 @@ pub trait ArtifactSource: Send + Sync {
     async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault>;
 }
 
-/// The loop with its ports; built by [`crate::entry`], or by tests with simulated ports.
+/// An observation of Kong, which the next turn may reuse if no action has touched Kong meanwhile.
+struct TimedObservation {
+    taken_at: Instant,
+    kong: KongObservation,
+}
+
+/// The main loop, with its connections to Kong, the disk and the agent's other tasks.
+/// [`crate::entry`] builds it; tests pass simulated connections.
 #[expect(missing_debug_implementations, reason = "ports have none")]
 pub struct Agent {
     pub gateway: Arc<dyn Gateway>,
@@ -113,8 +121,7 @@ impl Agent {
         let mut proof_cache = ProofCache::default();
         let mut repairs = Repairs::default();
         let mut last_action_at = Instant::now();
-        // The last observation of Kong with its time, kept across actions that do not touch Kong.
-        let mut cached_observation: Option<(Instant, KongObservation)> = None;
+        let mut cached_observation: Option<TimedObservation> = None;
 
         loop {
             // Accept all queued specs first, so that the agent acts only on the newest.
@@ -124,14 +131,11 @@ impl Agent {
 
             let recent_observation = cached_observation
                 .take()
-                .filter(|(observed_at, _)| observed_at.elapsed() < IDLE_INTERVAL);
+                .filter(|cached| cached.taken_at.elapsed() < IDLE_INTERVAL);
             let is_observation_cached = recent_observation.is_some();
-            let (observed_at, kong) = match recent_observation {
+            let TimedObservation { taken_at, kong } = match recent_observation {
                 Some(observation) => observation,
-                None => {
-                    self.gateway.maintain_servers().await;
-                    (Instant::now(), self.gateway.observe().await)
-                }
+                None => self.maintain_servers_and_observe().await,
             };
             let observed = self
                 .observe_node(&mut proof_cache, &mut repairs, kong)
@@ -149,18 +153,16 @@ impl Agent {
                 Some(Action::Fetch { .. } | Action::Preflight { .. })
             );
             let is_enact = matches!(action, Some(Action::Enact { .. }));
-            // `Enact` observes Kong again before it changes anything. Every other decision that
-            // concerns the running Kong needs a fresh observation.
-            if is_observation_cached && !leaves_kong_untouched && !is_enact {
+            // Start the turn again if its decision needs a fresh observation. `Enact` needs none,
+            // because it observes Kong itself before it changes anything.
+            let needs_fresh_observation = !leaves_kong_untouched && !is_enact;
+            if is_observation_cached && needs_fresh_observation {
                 continue;
             }
 
             if let Some(action) = action {
-                // Once repairs have stopped, `RollBack` only polls, and would flood the log.
-                if action != Action::RollBack || observed.repairs_stopped.is_none() {
-                    tracing::info!("{action}");
-                }
-                repairs.begin(&action, &observed);
+                log_action(&action, &observed);
+                repairs.record_action(&action, &observed);
                 self.execute(action, spec, &observed).await;
 
                 // A successful change ends with a proof, which the next turn need not repeat.
@@ -168,7 +170,10 @@ impl Agent {
                     proof_cache.record_proof(&observed.kong, self.ledger.record().proven.clone());
                 }
                 if leaves_kong_untouched {
-                    cached_observation = Some((observed_at, observed.kong));
+                    cached_observation = Some(TimedObservation {
+                        taken_at,
+                        kong: observed.kong,
+                    });
                 }
                 last_action_at = Instant::now();
                 continue;
@@ -192,8 +197,16 @@ impl Agent {
         }
     }
 
-    /// Returns only the first action that is due at `time`. It may change the node, so the next
-    /// turn decides again.
+    async fn maintain_servers_and_observe(&self) -> TimedObservation {
+        self.gateway.maintain_servers().await;
+        TimedObservation {
+            taken_at: Instant::now(),
+            kong: self.gateway.observe().await,
+        }
+    }
+
+    /// Returns the most urgent action that is due at `time`. The other actions are dropped, because
+    /// this one may change the node.
     fn choose_action(
         &self,
         spec: Option<&NodeSpec>,
@@ -207,7 +220,7 @@ impl Agent {
     }
 
     /// Returns how long to sleep when no action is due. An observation costs Kong some
-    /// milliseconds, so the agent hurries only if time alone may change something.
+    /// milliseconds, so the pause is short only if Kong is not ready or an action is due soon.
     fn choose_pause(
         &self,
         spec: Option<&NodeSpec>,
@@ -281,7 +294,7 @@ impl Agent {
             repairs_stopped: None,
         };
         // These two fields are computed from the others.
-        observed.repairs_stopped = repairs.observe(
+        observed.repairs_stopped = repairs.update(
             record.spec.as_ref(),
             &observed,
             proof_failure,
@@ -380,11 +393,8 @@ impl Agent {
                 );
                 let plugin_spec = spec.and_then(|spec| spec.plugins.get(&plugin));
                 let grant = plugin_spec.map(|spec| spec.grant).unwrap_or_default();
-                let plugin_stays = plugin_spec.is_some_and(|spec| spec.enabled.is_some());
-                if let Err(failure) = self
-                    .delete(&plugin, &placement, plugin_stays, observed)
-                    .await
-                {
+                let enabled = plugin_spec.and_then(|spec| spec.enabled.as_ref());
+                if let Err(failure) = self.delete(&plugin, &placement, enabled, observed).await {
                     self.retry_later(&plugin, grant, failure);
                 }
             }
@@ -469,18 +479,18 @@ impl Agent {
             .delete_idle_link_dirs(&link_dirs_in_use(observed))
     }
 
-    /// Undoes a placement. `plugin_stays` means that another release of the plugin remains.
+    /// Deletes the files of one release. `enabled` is the release of the plugin that stays, if any.
     async fn delete(
         &mut self,
         plugin: &PluginName,
         placement: &Placement,
-        plugin_stays: bool,
+        enabled: Option<&ReleaseRef>,
         observed: &NodeObservation,
     ) -> Result<(), Failure> {
         // Delete the link directories that link to the files first, so that no dangling link
         // remains.
         self.delete_idle_link_dirs(observed).await?;
-        if !plugin_stays && self.packages.is_reachable(plugin, placement) {
+        if enabled.is_none() && self.packages.removal_affects_shared_tree(plugin, placement) {
             self.ensure_files_not_required(plugin, placement, observed)
                 .await?;
         }
@@ -503,6 +513,15 @@ impl Agent {
                 .attempts
                 .retry_later(plugin, grant, why, Timestamp::now())
         });
+    }
+}
+
+/// Logs the action that is about to run. Once the agent has stopped its repairs, `RollBack` only
+/// polls Kong, and would flood the log.
+fn log_action(action: &Action, observed: &NodeObservation) {
+    let only_polls = *action == Action::RollBack && observed.repairs_stopped.is_some();
+    if !only_polls {
+        tracing::info!("{action}");
     }
 }
 

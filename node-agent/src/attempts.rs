@@ -9,6 +9,9 @@
 //!
 //! Several plugins may share a preflight or a reload. If that fails, they are retried *alone*, to
 //! find the faulty one.
+//!
+//! A preflight has one of two levels (`how`): `Parse` only loads the plugins, and `Boot` also
+//! starts a Kong. Wherever a tested release is an `Option`, `None` stands for the plugin's removal.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -59,14 +62,14 @@ struct Attempt {
     /// possible, to find the faulty one.
     #[serde(default)]
     alone: bool,
-    /// The last try waited for a configuration that uses a plugin. Unlike `waiting`, this is
-    /// stored, for the boot gate.
+    /// The last try had to wait, because it would have dropped a plugin that Kong's entities use.
+    /// Unlike `waiting`, this is written to the disk, so that Kong's next start keeps the plugin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     in_use: bool,
     /// A preflight has passed under this grant.
     #[serde(skip)]
     has_passed_under_grant: bool,
-    /// The check that each release really passed under this grant.
+    /// Which check the preflight of each release ran under this grant. The status shows it.
     #[serde(skip)]
     checks: BTreeMap<ReleaseRef, PreflightCheck>,
     /// Why the last try has to be repeated.
@@ -74,7 +77,7 @@ struct Attempt {
     waiting: Option<Failure>,
     /// How many tries in a row have ended with a wait.
     #[serde(skip)]
-    pauses: u32,
+    waits_in_a_row: u32,
     /// The earliest time of the next try.
     #[serde(skip)]
     not_before: Timestamp,
@@ -118,7 +121,7 @@ impl Attempts {
     }
 
     /// The attempt to edit. A new grant resets everything except passed preflights.
-    fn entry(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
+    fn attempt_for_grant(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
         let attempt = self.plugins.entry(plugin.clone()).or_default();
         if attempt.grant != grant {
             let Attempt {
@@ -150,10 +153,12 @@ impl Attempts {
 
     /// The reason to wait, if more than one try has ended with a wait.
     pub fn repeated_wait(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
-        self.get(plugin, grant)
-            .filter(|attempt| attempt.pauses > 1)?
-            .waiting
-            .as_ref()
+        let attempt = self.get(plugin, grant)?;
+        if attempt.waits_in_a_row > 1 {
+            attempt.waiting.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Whether the last try waited because Kong's configuration uses a plugin that it would have
@@ -179,9 +184,11 @@ impl Attempts {
         })
     }
 
-    /// The preflight to repeat, if the plugin passed it only together with changes that `wanted`
-    /// lacks.
-    pub fn passed_only_with_others(
+    /// Returns the level at which the plugin has to be tested again before Kong gets `wanted`.
+    ///
+    /// That is necessary if its release has passed only a shared preflight, and `wanted` lacks
+    /// another change of that preflight. The plugin may depend on that change.
+    pub fn find_preflight_to_repeat(
         &self,
         plugin: &PluginName,
         wanted: &WantedPlugins,
@@ -193,16 +200,16 @@ impl Attempts {
             return None;
         }
 
-        let lacks_one = shared
+        let lacks_tested_change = shared
             .releases
             .iter()
             .any(|(other, tried)| wanted.listed.get(other) != tried.as_ref());
-        lacks_one.then_some(shared.how)
+        lacks_tested_change.then_some(shared.how)
     }
 
-    /// Whether the preflight that a spec asks for has passed. An earlier one does not count,
-    /// because the plugin's configurations may have changed, or were not checked then.
-    pub fn has_passed_step(
+    /// Like [`Self::has_passed`], but also needs a preflight under this grant. Since an earlier
+    /// grant, the plugin's configurations may have changed, or they were not checked then.
+    pub fn has_passed_under_grant(
         &self,
         plugin: &PluginName,
         grant: Grant,
@@ -231,9 +238,10 @@ impl Attempts {
         self.get(plugin, grant).is_some_and(|attempt| attempt.alone)
     }
 
-    /// Records that a change of these plugins failed for good. Returns whether all of them count as
-    /// failed. If several plugins fail together, any of them may be the cause, so each is tried
-    /// alone next, unless that has happened already.
+    /// Records that a change of these plugins has failed. Returns whether the failure is final.
+    ///
+    /// The first failure of several plugins together is not final. Any of them may be the cause, so
+    /// each is tried alone next.
     pub fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
         let were_tried_alone = plugins
             .iter()
@@ -243,7 +251,7 @@ impl Attempts {
             if is_final {
                 self.fail(plugin, *grant, failure.clone());
             } else {
-                self.entry(plugin, *grant).alone = true;
+                self.attempt_for_grant(plugin, *grant).alone = true;
             }
         }
         is_final
@@ -264,26 +272,26 @@ impl Attempts {
             return self.give_up(plugins, failure);
         }
         for (plugin, grant) in &suspects {
-            self.entry(plugin, *grant).alone = true;
+            self.attempt_for_grant(plugin, *grant).alone = true;
         }
         false
     }
 
     /// Records a failure that is final for this grant.
     pub fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {
-        let attempt = self.entry(plugin, grant);
+        let attempt = self.attempt_for_grant(plugin, grant);
         attempt.failure = Some(failure);
         attempt.waiting = None;
     }
 
     /// Records why the plugin waits, without a pause.
     pub fn note_obstacle(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
-        self.entry(plugin, grant).waiting = Some(why);
+        self.attempt_for_grant(plugin, grant).waiting = Some(why);
     }
 
     /// Records why the plugin waits, and schedules its next try.
     pub fn retry_later(&mut self, plugin: &PluginName, grant: Grant, why: Failure, now: Timestamp) {
-        let attempt = self.entry(plugin, grant);
+        let attempt = self.attempt_for_grant(plugin, grant);
         let max_pause = if why.code == Code::DATABASE_UNREACHABLE {
             DATABASE_PAUSE_MS
         } else {
@@ -291,16 +299,16 @@ impl Attempts {
         };
         attempt.in_use = why.code == Code::IN_USE_NOT_ENABLED;
         attempt.waiting = Some(why);
-        let pause = (MIN_PAUSE_MS << attempt.pauses.min(MAX_DOUBLINGS)).min(max_pause);
-        attempt.pauses += 1;
+        let pause = (MIN_PAUSE_MS << attempt.waits_in_a_row.min(MAX_DOUBLINGS)).min(max_pause);
+        attempt.waits_in_a_row += 1;
         attempt.not_before = now.plus_ms(pause);
     }
 
     /// Records a success and ends the pause.
     pub fn succeed(&mut self, plugin: &PluginName, grant: Grant) {
-        let attempt = self.entry(plugin, grant);
+        let attempt = self.attempt_for_grant(plugin, grant);
         attempt.waiting = None;
-        attempt.pauses = 0;
+        attempt.waits_in_a_row = 0;
         attempt.not_before = Timestamp(0);
         attempt.in_use = false;
     }
@@ -328,7 +336,7 @@ impl Attempts {
         };
         for (plugin, grant) in plugins {
             self.succeed(plugin, *grant);
-            let attempt = self.entry(plugin, *grant);
+            let attempt = self.attempt_for_grant(plugin, *grant);
             attempt.has_passed_under_grant = true;
             attempt.shared = Some(shared.clone());
         }
@@ -343,7 +351,7 @@ impl Attempts {
     ) {
         for (plugin, grant) in plugins {
             if let Some(release) = wanted.listed.get(plugin) {
-                self.entry(plugin, *grant)
+                self.attempt_for_grant(plugin, *grant)
                     .checks
                     .insert(release.clone(), check);
             }
@@ -369,7 +377,7 @@ impl Attempts {
         how: Preflight,
     ) {
         self.succeed(plugin, grant);
-        let attempt = self.entry(plugin, grant);
+        let attempt = self.attempt_for_grant(plugin, grant);
         attempt.has_passed_under_grant = true;
 
         // Move the release to the end of the list, and drop the oldest one if that is too long.

@@ -1,8 +1,10 @@
 //! Allows only one agent for one Kong, with a lock on the directories that it changes.
 //!
-//! The lock is an `flock` on a file in the directory ([`LOCK_FILE`]). kctl before 0.4 locks the
-//! directory itself, so that lock is taken too. Any reader can take it, though, so it blocks the
-//! agent only if its holder may write to the directory.
+//! The lock is an `flock` on a file in the directory ([`LOCK_FILE`]).
+//!
+//! kctl before 0.4 locks the directory itself instead, so the agent takes that older lock too. But
+//! every user who can read a directory can lock it, and could keep the agent from starting. So the
+//! agent ignores the older lock unless its holder may also write to the directory.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -16,13 +18,11 @@ use kctl_shared::fault::Fault;
 use crate::guarded::{Place, is_same_file};
 use crate::rights::Rights;
 
-/// How long to wait for a lock. A child of a killed agent holds it until the child has executed its
-/// program.
+/// How long to wait for a lock. A child that a killed agent has just forked keeps the lock until it
+/// calls `exec`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The name of the file that is locked. Every user who can read a directory could lock the
-/// directory itself.
+/// The name of the file that is locked.
 pub const LOCK_FILE: &str = ".kctl-lock";
 
 /// A lock that is held until dropped.
@@ -68,7 +68,7 @@ impl DirectoryLock {
 pub struct LockFile {
     /// `None` if this process cannot create the file, as on a full disk.
     file: Option<(Place, File)>,
-    /// kctl before 0.4 locks only the directory.
+    /// The open directory, which carries the lock that kctl before 0.4 respects.
     directory: File,
 }
 

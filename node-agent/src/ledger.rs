@@ -2,11 +2,12 @@
 //! was proven to run, and past attempts.
 //!
 //! The stored spec is also a *fence*: the agent never goes back to an older one, not even after a
-//! restart (I8). A spec's *generation* grows with every change. Its *epoch* distinguishes a
-//! restored cluster from the original.
+//! restart. A spec's *generation* grows with every change. Its *epoch* distinguishes a cluster that
+//! was restored from a backup from the original.
 //!
-//! One file, replaced atomically: temporary file, fsync, rename, fsync of the directory. A failed
-//! sync ends the process, because the content of the disk is unknown after it.
+//! [`LedgerState`] is the content, with the rules for accepting a spec. [`Ledger`] is the open
+//! file, which every write replaces atomically. A failed write ends the process, because the
+//! content of the disk is unknown after it. ARCHITECTURE.md lists the fence as invariant I8.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -74,11 +75,11 @@ pub struct LedgerState {
     /// Releases that were put into kong.conf while Kong was down.
     #[serde(default)]
     pub next_start: NextStart,
-    /// A container started without a spec. The plugins that its first spec enables become kctl's
-    /// even if the user has listed them too, as they would have at the start.
+    /// Set if a container has started without a spec. When the first spec arrives, all plugins that
+    /// it enables are added to `managed`, even those that the user has listed too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_over: bool,
-    /// The plugins of the fallback, if the container's Kong was started with it.
+    /// The plugins that the container took from its fallback directory, if it started that way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<BTreeMap<PluginName, ReleaseRef>>,
     /// Plugins that the user had listed before an operation made them kctl's.
@@ -109,8 +110,9 @@ impl LedgerState {
         self.inherit(former);
     }
 
-    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory. A
-    /// plugin that is new to the cluster stays loaded during its adoption or install.
+    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory.
+    /// Plugins that the spec does not name yet go into `held`, so they stay loaded until the
+    /// cluster has adopted or installed them.
     pub fn take_over(&mut self, former: Self) {
         self.inherit(former);
         self.held.clear();
@@ -158,9 +160,9 @@ impl LedgerState {
 
         let new = (spec.epoch, spec.generation);
         let old = (current.epoch, current.generation);
-        // Zero, unless a test has planted this bug.
-        let slack = u64::from(Mutant::FenceOffByOne.is_planted());
-        if spec.generation + slack < current.generation {
+        // Tests can plant the bug that the previous generation is still accepted.
+        let tolerance = u64::from(Mutant::FenceOffByOne.is_planted());
+        if spec.generation + tolerance < current.generation {
             return Err(Fault::new(
                 Code::STALE_SPEC,
                 format!("generation {new:?} is older than {old:?}"),
@@ -196,13 +198,13 @@ impl LedgerState {
         self.attempts
             .retain(|plugin| spec.plugins.contains_key(plugin));
 
-        if std::mem::take(&mut self.takes_over) {
-            let enabled = spec
-                .plugins
-                .iter()
-                .filter(|(_, plugin_spec)| plugin_spec.enabled.is_some());
-            self.managed
-                .extend(enabled.map(|(plugin, _)| plugin.clone()));
+        if self.takes_over {
+            self.takes_over = false;
+            for (plugin, plugin_spec) in &spec.plugins {
+                if plugin_spec.enabled.is_some() {
+                    self.managed.insert(plugin.clone());
+                }
+            }
         }
         self.spec = Some(spec);
     }
@@ -220,8 +222,8 @@ impl LedgerState {
     }
 }
 
-/// Whether `spec` says the same as the stored spec. Before its upgrade, this agent may have got it
-/// without the parts of newer feature levels.
+/// Whether `spec` says the same as the stored spec. An older version of the agent may have stored
+/// that spec without the fields of newer feature levels, so the reduced form counts as equal too.
 fn has_same_content(spec: &NodeSpec, stored: &NodeSpec) -> bool {
     spec.hash() == stored.hash() || spec.clone().at_level(Level::ONE).hash() == stored.hash()
 }
@@ -262,14 +264,14 @@ impl Ledger {
     /// # Errors
     /// `AGENT_RUNNING` when another agent has the directory, `LEDGER_CORRUPT`, `STATE_DIR`.
     pub fn open(dir: &Path, node: &NodeId) -> Result<Self, Fault> {
-        Ok(Self::read(dir)?.check_node(dir, node)?.start(node))
+        Ok(Self::lock_and_read(dir)?.check_node(dir, node)?.start(node))
     }
 
     /// Like [`Self::open`], but records nothing yet. A start that fails early must not count: the
     /// number of starts reveals a state directory that was restored from an old copy.
     ///
-    /// An ephemeral node that finds the state of another node, as in an image, becomes a new
-    /// installation.
+    /// An *ephemeral* node, such as a container, may find the ledger of another node in its image.
+    /// It then becomes a new installation.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -281,7 +283,7 @@ impl Ledger {
             ephemeral,
             ..
         } = config;
-        let mut ledger = Self::read(state_dir)?;
+        let mut ledger = Self::lock_and_read(state_dir)?;
 
         // The nonce of an ephemeral node names its group, and that of a permanent node names none.
         let expected_group = ephemeral.then(|| group.as_str());
@@ -298,7 +300,7 @@ impl Ledger {
     }
 
     /// Locks the directory and reads the file. Without a file, this is a new installation.
-    fn read(dir: &Path) -> Result<Self, Fault> {
+    fn lock_and_read(dir: &Path) -> Result<Self, Fault> {
         let failed = |e| state_dir_fault(dir, &e);
         fs::create_dir_all(dir).map_err(failed)?;
         fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(failed)?;
@@ -348,7 +350,8 @@ impl Ledger {
 
     /// The nonce of this installation, written to disk first if it is new.
     pub fn durable_nonce(&mut self) -> &str {
-        if self.record.node.is_none() {
+        let has_never_started = self.record.node.is_none();
+        if has_never_started {
             self.write("ledger.start");
         }
         &self.record.nonce
@@ -400,7 +403,8 @@ impl Ledger {
         change(&mut self.record);
     }
 
-    /// Changes the record and returns once it is on the disk; `step` is one of [`durable::STEPS`].
+    /// Changes the record and returns once it is on the disk. `step` names the write for the tests
+    /// that inject faults; see [`durable::STEPS`].
     pub fn update(&mut self, step: &'static str, change: impl FnOnce(&mut LedgerState)) {
         change(&mut self.record);
         self.write(step);
@@ -579,7 +583,7 @@ mod tests {
         };
         let plugins = BTreeMap::from([("p".parse().unwrap(), plugin_spec)]);
 
-        // A spec of another epoch must name the epoch that it supersedes.
+        // Whatever its numbers are, a spec of another epoch must supersede the node's own epoch.
         for (epoch, generation) in [(2, 9), (2, 1), (0, 9)] {
             let other = NodeSpec {
                 epoch,
@@ -588,12 +592,14 @@ mod tests {
             assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
             let other = NodeSpec {
                 epoch,
+                // The node follows epoch 1.
                 supersedes: Some(7),
                 ..spec(generation)
             };
             assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
         }
 
+        // The node follows such a spec, and holds its plugin.
         let other = NodeSpec {
             epoch: 2,
             supersedes: Some(1),

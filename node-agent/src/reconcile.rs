@@ -12,9 +12,8 @@
 //! - A *rescue*, the rollback of a change that does harm, comes first and shares no reload.
 //!
 //! A plugin is *listed* if Kong's `plugins` setting names it. The *proven* list is the last one
-//! that Kong was seen to run. *Drift* is a change by others. The agent restores a changed kong.conf
-//! without a reload if Kong still runs the right plugins. Changed files need a reload, because Kong
-//! may have loaded them.
+//! that Kong was seen to run. A *link directory* has links to the files of one such list. To
+//! *drain* a node is to take it out of its load balancer, with a *hook* that the user configures.
 #![deny(clippy::disallowed_methods)]
 
 mod companions;
@@ -51,7 +50,7 @@ pub struct NodeObservation {
     pub conflicts: Conflicts,
     /// The last proven configuration. The agent restores it when a new one fails.
     pub proven: WantedPlugins,
-    /// The parts of `proven` that were arranged while Kong was down.
+    /// The releases of `proven` that were put into kong.conf while Kong was down.
     pub next_start: NextStart,
     /// Whether the running Kong still matches `proven`.
     pub proof_holds: bool,
@@ -78,7 +77,8 @@ pub struct NodeObservation {
     pub drain_state: DrainState,
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
-    /// What a restored cluster had enabled; see [`crate::ledger::LedgerState`].
+    /// Plugins to leave unchanged because the cluster was restored from a backup; see
+    /// [`crate::ledger::LedgerState::held`].
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Why the agent no longer reloads Kong to repair it.
     pub repairs_stopped: Option<Failure>,
@@ -114,7 +114,7 @@ pub struct AgentPolicy {
     pub drains: bool,
     /// The agent changes Kong only during an operation, and to finish a rollback.
     pub is_passive: bool,
-    /// A change waits while so many sets of old workers run.
+    /// A change waits while the workers of this many earlier reloads still finish their requests.
     pub max_old_sets: usize,
 }
 
@@ -144,7 +144,7 @@ pub fn reconcile(
     // A rollback is due. If Kong is down, it may need a fixed release before it can start and so
     // end the rollback. Allow only the actions that lead to such a fix.
     let mut actions = Vec::new();
-    if is_ready_to_start(observed) {
+    if is_down_with_proven_conf(observed) {
         actions = plan_actions(spec, observed, attempts, now);
         actions.retain(|action| {
             matches!(
@@ -158,7 +158,7 @@ pub fn reconcile(
 }
 
 /// Whether Kong is down, and kong.conf names the link directory of `observed.proven`.
-fn is_ready_to_start(observed: &NodeObservation) -> bool {
+fn is_down_with_proven_conf(observed: &NodeObservation) -> bool {
     observed.kong.facts.state == KongState::Down
         && observed.kong.conf_link_dir == observed.proven.link_dir
 }
@@ -173,9 +173,9 @@ fn plan_actions(
     // A node on hold only leaves or joins its load balancer.
     if let Some(hold) = &spec.hold {
         let action = if hold.drain {
-            drain(observed, BTreeMap::new())
+            plan_drain(observed, BTreeMap::new())
         } else {
-            undrain(observed)
+            plan_undrain(observed)
         };
         return action.into_iter().collect();
     }
@@ -188,6 +188,16 @@ fn plan_actions(
         return vec![Action::Confirm];
     }
 
+    plan_plugin_actions(spec, observed, attempts, now)
+}
+
+/// Decides for each plugin, and combines the decisions into one ordered list of actions.
+fn plan_plugin_actions(
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+    now: Timestamp,
+) -> Vec<Action> {
     // Decide for each plugin. Those that need a reload are collected, so that they can share one.
     let rounds: Vec<_> = spec
         .plugins
@@ -212,7 +222,7 @@ fn plan_actions(
     let mut actions = preflights::merge(actions, observed, attempts);
     retain_unblocked(&mut awaiting_reload, spec, observed);
 
-    // A rescue shares its reload with no other change, which could fail it.
+    // A rescue gets a reload of its own, so that no other change can make it fail.
     let is_rescue = |round: &&PluginRound<'_>| spec.purpose(round.plugin) == Purpose::Rescue;
     let has_rescue = awaiting_reload.iter().any(is_rescue);
     if has_rescue {
@@ -221,11 +231,11 @@ fn plan_actions(
 
     match plan_reload(&awaiting_reload, &rounds, spec, observed, now) {
         Some(Action::Enact { plugins, .. }) if must_drain_first(observed, has_rescue) => {
-            actions.extend(drain(observed, plugins));
+            actions.extend(plan_drain(observed, plugins));
         }
         Some(action) => actions.push(action),
         // Bring the node back only when no other plugin waits for a reload.
-        None if awaiting_reload.is_empty() => actions.extend(undrain(observed)),
+        None if awaiting_reload.is_empty() => actions.extend(plan_undrain(observed)),
         None => {}
     }
 
@@ -235,18 +245,22 @@ fn plan_actions(
         actions.push(Action::DeleteIdleLinkDirs);
     }
 
-    // Outside of an operation, a passive agent only cleans up.
-    let has_operation = spec
-        .plugins
-        .values()
-        .any(|plugin| !plugin.operation.is_empty());
-    if observed.policy.is_passive && !has_operation {
+    if may_only_clean_up(spec, observed) {
         actions
             .retain(|action| matches!(action, Action::Delete { .. } | Action::DeleteIdleLinkDirs));
     }
 
     actions.sort_by_key(|action| rank(action, has_rescue));
     actions
+}
+
+/// A passive agent changes Kong only while an operation runs.
+fn may_only_clean_up(spec: &NodeSpec, observed: &NodeObservation) -> bool {
+    let has_operation = spec
+        .plugins
+        .values()
+        .any(|plugin| !plugin.operation.is_empty());
+    observed.policy.is_passive && !has_operation
 }
 
 /// Whether the node still has to leave its load balancer before a reload. A rescue goes on if the
@@ -290,7 +304,8 @@ fn rank(action: &Action, has_rescue: bool) -> u8 {
     }
 }
 
-/// Adds the changes of the plugin's companions to an action. `None` while files of one are missing.
+/// Adds the changes of the plugin's companions to an action. Returns `None` if the action has to
+/// wait, because the files of a companion are not on the node yet.
 fn with_companions(
     mut action: Action,
     spec: &NodeSpec,
@@ -299,28 +314,26 @@ fn with_companions(
     match &mut action {
         Action::Preflight {
             plugins, wanted, ..
-        } => companions::add(
-            wanted,
-            plugins.keys().next()?,
-            Choice::Staged,
-            spec,
-            observed,
-        )?,
-        Action::Arrange { plugin, wanted, .. } => {
-            companions::add(wanted, plugin, Choice::Enabled, spec, observed)?
+        } => {
+            // Preflights are merged later, so this one still has a single plugin.
+            let plugin = plugins.keys().next()?;
+            companions::add(wanted, plugin, Choice::Staged, spec, observed)?;
         }
-        _ => return Some(action),
-    };
+        Action::Arrange { plugin, wanted, .. } => {
+            companions::add(wanted, plugin, Choice::Enabled, spec, observed)?;
+        }
+        _ => {}
+    }
     Some(action)
 }
 
-/// Takes the node out of its load balancer.
-fn drain(observed: &NodeObservation, plugins: BTreeMap<PluginName, Grant>) -> Option<Action> {
+/// Plans to take the node out of its load balancer. `plugins` are the changes that wait for that.
+fn plan_drain(observed: &NodeObservation, plugins: BTreeMap<PluginName, Grant>) -> Option<Action> {
     is_hook_due(observed, DrainState::Out).then_some(Action::Drain { plugins })
 }
 
-/// Brings the node back into its load balancer, once Kong serves.
-fn undrain(observed: &NodeObservation) -> Option<Action> {
+/// Plans to bring the node back into its load balancer, once Kong serves.
+fn plan_undrain(observed: &NodeObservation) -> Option<Action> {
     let is_due = is_hook_due(observed, DrainState::In) && observed.kong.facts.is_healthy();
     is_due.then_some(Action::Undrain)
 }
@@ -362,14 +375,14 @@ fn plan_reload(
         }
     }
 
-    // A plugin might load only beside the others of its preflight. Test again if one of them is
-    // missing.
+    // A plugin that has passed a shared preflight may depend on the other plugins of that test. If
+    // this reload lacks one of them, test again, as thoroughly as any plugin of the batch needs.
     let preflight = batch
         .iter()
         .filter_map(|round| {
             round
                 .attempts
-                .passed_only_with_others(round.plugin, &wanted)
+                .find_preflight_to_repeat(round.plugin, &wanted)
         })
         .max();
     match preflight {
@@ -384,9 +397,10 @@ fn plan_reload(
 
 /// Chooses the plugins of the next reload, including their companions.
 ///
-/// Usually these are all that wait for one. Plugins that failed together go one by one. Plugins
-/// that are in use but not listed always go together, even those that should wait longer, because
-/// Kong rejects any list that lacks one of them.
+/// - Usually the batch has all plugins that wait for a reload.
+/// - A *suspect* was part of a shared change that failed. Suspects are reloaded one at a time.
+/// - A *required* plugin is in use but not listed. Kong rejects any list that lacks one, so all
+///   required plugins go together, even suspects and those that pause before a retry.
 fn choose_reload_batch<'a>(
     awaiting_reload: &[&'a PluginRound<'a>],
     rounds: &'a [PluginRound<'a>],
@@ -486,7 +500,9 @@ pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObserva
 /// Whether the agent leaves the plugin unchanged, because the cluster was restored from a backup
 /// and its spec may be out of date.
 pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    check_plugin(plugin, spec, observed, |round| round.is_held())
+    check_plugin(plugin, spec, observed, |round| {
+        round.is_held_after_restore()
+    })
 }
 
 /// Whether the spec asks for no change of the plugin, but the node differs from what was proven.

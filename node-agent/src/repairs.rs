@@ -1,8 +1,11 @@
-//! Limits the reloads with which the agent repairs a node by itself (I21).
+//! Limits the reloads with which the agent repairs a node by itself (invariant I21).
 //!
-//! A *repair* reloads Kong with the plugins that it was proven to run before. Every reload can cost
-//! requests, so after three of them the agent stops and leaves the cause to a person. A new grant
-//! or five minutes without a fault reset the count.
+//! A *repair* reloads Kong with the plugins that it has run before. Every reload can cost requests,
+//! so after three of them the agent stops and leaves the cause to a person. The count is reset
+//! after five minutes without a fault, and by a new *grant*: the leader's permission for a change.
+//!
+//! The agent's loop calls [`Repairs::update`] after each observation of the node, and
+//! [`Repairs::record_action`] before each action.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::codes::Code;
@@ -13,7 +16,8 @@ use crate::action::Action;
 use crate::reconcile::{self, NodeObservation};
 
 const MAX_RELOADS: u64 = 3;
-/// A node is cured when it has needed no repair for this long. A fault may pause after each reload.
+/// A node is cured when it has needed no repair for this long. One good observation is not enough,
+/// because a reload may hide a fault for a while.
 const CURED_AFTER_MS: u64 = 5 * 60_000;
 
 #[derive(Debug, Default)]
@@ -30,8 +34,8 @@ pub struct Repairs {
 }
 
 impl Repairs {
-    /// Notes an action that is about to run.
-    pub fn begin(&mut self, action: &Action, observed: &NodeObservation) {
+    /// If `action` is a repair, remembers how many reloads Kong has had before it.
+    pub fn record_action(&mut self, action: &Action, observed: &NodeObservation) {
         let is_repair = match action {
             Action::RollBack => true,
             Action::Enact { wanted, .. } => wanted.listed == observed.proven.listed,
@@ -40,30 +44,16 @@ impl Repairs {
         self.reloads_before_repair = is_repair.then_some(observed.kong.facts.reloads);
     }
 
-    /// Notes an observation. `proof_failure` says why its proof does not hold. Returns the reason
-    /// if the node needs a repair, but may not be reloaded for it any more.
-    pub fn observe(
+    /// Updates the count of reloads. Returns `REPAIR_STOPPED` if the node needs a repair but has
+    /// used up its reloads. `proof_failure` says why Kong does not run the expected plugins.
+    pub fn update(
         &mut self,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
         proof_failure: Option<Failure>,
         now: Timestamp,
     ) -> Option<Failure> {
-        let facts = &observed.kong.facts;
-        let reloads = self
-            .reloads_before_repair
-            .take()
-            .map_or(0, |before| facts.reloads.saturating_sub(before));
-        // A reload during which the database went away could not succeed, so it does not count.
-        let lacks_database = observed
-            .kong
-            .trouble
-            .as_ref()
-            .is_some_and(|why| why.code == Code::DATABASE_UNREACHABLE);
-        if !lacks_database || self.lacked_database {
-            self.reloads += reloads;
-        }
-        self.lacked_database = lacks_database;
+        self.count_reloads_of_last_repair(observed);
 
         // Reset the count after a new grant, or when the node is cured.
         let grant = spec.and_then(|spec| spec.plugins.values().map(|plugin| plugin.grant).max());
@@ -78,7 +68,7 @@ impl Repairs {
         }
 
         let fault = fault?;
-        if self.reloads < MAX_RELOADS || facts.state != KongState::Running {
+        if self.reloads < MAX_RELOADS || observed.kong.facts.state != KongState::Running {
             return None;
         }
         let message = format!(
@@ -86,6 +76,25 @@ impl Repairs {
              this: {fault}"
         );
         Some(Failure::new(Code::REPAIR_STOPPED, message))
+    }
+
+    /// Adds the reloads of the repair that has just ended, if there was one. A repair during which
+    /// Kong lost its database could not succeed, so it does not count.
+    fn count_reloads_of_last_repair(&mut self, observed: &NodeObservation) {
+        let kong = &observed.kong;
+        let lacks_database = kong
+            .trouble
+            .as_ref()
+            .is_some_and(|why| why.code == Code::DATABASE_UNREACHABLE);
+        let has_just_lost_database = lacks_database && !self.lacked_database;
+        self.lacked_database = lacks_database;
+
+        let Some(reloads_before) = self.reloads_before_repair.take() else {
+            return;
+        };
+        if !has_just_lost_database {
+            self.reloads += kong.facts.reloads.saturating_sub(reloads_before);
+        }
     }
 }
 
@@ -124,6 +133,14 @@ mod tests {
     use super::*;
     use crate::attempts::Attempts;
     use crate::gateway::Preflight;
+
+    /// A fault that comes back after each repair.
+    #[derive(Clone, Copy)]
+    struct RecurringFault {
+        times: usize,
+        pause_ms: u64,
+        reloads_per_repair: u64,
+    }
 
     struct Node {
         repairs: Repairs,
@@ -167,21 +184,20 @@ mod tests {
             self.observed.proof_holds = proof_failure.is_none();
             self.observed.repairs_stopped =
                 self.repairs
-                    .observe(Some(&self.spec), &self.observed, proof_failure, self.now);
+                    .update(Some(&self.spec), &self.observed, proof_failure, self.now);
         }
 
-        /// Loses its proof `times` times, `pause_ms` apart. Each repair takes `reloads`. Returns
-        /// all reloads so far.
-        fn fail_repeatedly(&mut self, times: usize, pause_ms: u64, reloads: u64) -> u64 {
-            for _ in 0..times {
-                self.now = self.now.plus_ms(pause_ms);
+        /// Lets the fault occur and the agent repair it. Returns all reloads so far.
+        fn fail_repeatedly(&mut self, fault: RecurringFault) -> u64 {
+            for _ in 0..fault.times {
+                self.now = self.now.plus_ms(fault.pause_ms);
                 self.observe(None);
                 self.observe(Some(Failure::new(Code::ADMIN_API_BROKEN, "500")));
                 for action in
                     reconcile::reconcile(&self.spec, &self.observed, &self.attempts, self.now)
                 {
-                    self.repairs.begin(&action, &self.observed);
-                    self.observed.kong.facts.reloads += reloads;
+                    self.repairs.record_action(&action, &self.observed);
+                    self.observed.kong.facts.reloads += fault.reloads_per_repair;
                 }
             }
             self.observed.kong.facts.reloads
@@ -191,26 +207,45 @@ mod tests {
     #[test]
     fn a_fault_that_returns_gets_three_reloads_for_each_grant() {
         let mut node = Node::new();
-        assert_eq!(node.fail_repeatedly(100, 60_000, 1), 3);
+        let every_minute = RecurringFault {
+            times: 100,
+            pause_ms: 60_000,
+            reloads_per_repair: 1,
+        };
+        assert_eq!(node.fail_repeatedly(every_minute), 3);
         let reason = node.observed.repairs_stopped.as_ref().unwrap();
         assert!(reason.message.ends_with("cure this: 500"));
 
+        // A new grant allows three more.
         node.spec
             .plugins
             .values_mut()
             .for_each(|plugin| plugin.grant.index += 1);
-        assert_eq!(node.fail_repeatedly(100, 60_000, 1), 6);
+        assert_eq!(node.fail_repeatedly(every_minute), 6);
     }
 
     #[test]
     fn rare_faults_are_always_repaired() {
-        assert_eq!(Node::new().fail_repeatedly(10, CURED_AFTER_MS + 1, 1), 10);
+        let rare = RecurringFault {
+            times: 10,
+            pause_ms: CURED_AFTER_MS + 1,
+            reloads_per_repair: 1,
+        };
+        assert_eq!(Node::new().fail_repeatedly(rare), 10);
     }
 
     #[test]
     fn tries_without_a_reload_do_not_count() {
         let mut node = Node::new();
-        node.fail_repeatedly(10, 1, 0);
-        assert_eq!(node.fail_repeatedly(10, 1, 1), 3);
+        let mut fault = RecurringFault {
+            times: 10,
+            pause_ms: 1,
+            reloads_per_repair: 0,
+        };
+        node.fail_repeatedly(fault);
+
+        // All three reloads are still available.
+        fault.reloads_per_repair = 1;
+        assert_eq!(node.fail_repeatedly(fault), 3);
     }
 }

@@ -1,12 +1,13 @@
 //! Composes the status that the agent reports to the leader.
 //!
 //! The status has *conditions*, which are problems of the whole node, and an entry for each plugin
-//! of the spec (`plugin.rs`). The leader's barriers rely on it, so it states only what the agent
-//! has observed or proven, never what it intends.
+//! of the spec (`plugin.rs`). The leader moves operations forward on it, so it states only what the
+//! agent has observed, never what it intends.
 
 mod conditions;
 mod plugin;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kctl_shared::codes::Code;
@@ -69,7 +70,7 @@ fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: boo
     let mut conditions: Vec<Failure> = Vec::new();
     conditions.extend(observed.kong.trouble.clone());
     conditions.extend(observed.notices.iter().cloned());
-    // During an action these conditions would only flicker.
+    // Check Kong only between actions. In the middle of a change, its lists of plugins differ.
     if is_idle {
         for condition in conditions::check_kong(&observed.kong) {
             if conditions.iter().all(|other| other.code != condition.code) {
@@ -98,35 +99,37 @@ fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: boo
 
 /// Finds the nginx settings that plugins need but the node lacks, unless kctl may set them itself.
 /// This is only a warning: the preflight finds out whether Kong loads the plugins without them.
-fn find_missing_nginx_settings(
-    spec: &NodeSpec,
-    observed: &NodeObservation,
-) -> impl Iterator<Item = Failure> {
-    // Count the prepared settings too, which may come from the environment that starts Kong.
-    let kong = &observed.kong;
-    let present_settings = kong
-        .conf_nginx
-        .as_ref()
-        .map(|conf| conf | &kong.prepared_nginx);
-    spec.plugins.iter().filter_map(move |(plugin, spec)| {
-        let release = spec.preflight.as_ref().or(spec.enabled.as_ref())?;
-        if release.set_nginx {
-            return None;
-        }
+fn find_missing_nginx_settings(spec: &NodeSpec, observed: &NodeObservation) -> Vec<Failure> {
+    let Some(conf_settings) = &observed.kong.conf_nginx else {
+        return Vec::new();
+    };
+    // Add the settings of the last `kong prepare`, which may come from Kong's environment.
+    let present_settings: BTreeSet<_> = conf_settings
+        .union(&observed.kong.prepared_nginx)
+        .cloned()
+        .collect();
+
+    let mut conditions = Vec::new();
+    for (plugin, plugin_spec) in &spec.plugins {
+        let release_to_test = plugin_spec.preflight.as_ref();
+        let Some(release) = release_to_test.or(plugin_spec.enabled.as_ref()) else {
+            continue;
+        };
         let missing_settings: Vec<String> = release
             .nginx
-            .difference(present_settings.as_ref()?)
+            .difference(&present_settings)
             .map(ToString::to_string)
             .collect();
-        if missing_settings.is_empty() {
-            return None;
+        if release.set_nginx || missing_settings.is_empty() {
+            continue;
         }
         let message = format!(
             "{plugin} needs nginx settings that are missing: {}",
             missing_settings.join(", ")
         );
-        Some(Failure::new(Code::NGINX_MISSING, message))
-    })
+        conditions.push(Failure::new(Code::NGINX_MISSING, message));
+    }
+    conditions
 }
 
 /// Changes that others made to kctl's files and directives.
@@ -181,9 +184,10 @@ mod tests {
         let spec = crate::test_spec::enabling(&plugin, &release);
         let why = Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
         let mut attempts = Attempts::default();
-        (0..2).for_each(|_| {
-            attempts.retry_later(&plugin, Grant::default(), why.clone(), Timestamp(0))
-        });
+        // A reason to wait counts as repeated from the second time on.
+        for _ in 0..2 {
+            attempts.retry_later(&plugin, Grant::default(), why.clone(), Timestamp(0));
+        }
         let waiting = |observed: &NodeObservation, current_step| {
             compose(Some(&spec), observed, &attempts, current_step).plugins[&plugin]
                 .waiting
@@ -198,6 +202,7 @@ mod tests {
         // The release is proven but the proof no longer holds, so the node needs a repair.
         observed.proven.listed.insert(plugin.clone(), release);
         assert_eq!(waiting(&observed, None), Some(why));
+        // Once Kong runs the release again, the reason is out of date.
         observed.proof_holds = true;
         assert_eq!(waiting(&observed, None), None);
     }

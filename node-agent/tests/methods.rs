@@ -185,7 +185,8 @@ impl Node {
             .map_or(0, BTreeSet::len)
     }
 
-    /// Creates the link directory `gen/<number>`, and returns its link to the first plugin.
+    /// Creates the link directory `gen/<number>`, and returns its link to the first plugin. Also
+    /// asserts that `links_exactly` accepts the directory only if it links the placed files.
     fn link_plugin(
         &self,
         number: u64,
@@ -410,6 +411,9 @@ async fn interrupted_removals_and_installations_are_finished() {
 
 /// Lua code that makes LuaRocks count its changes to the disk in the file `done`. It kills LuaRocks
 /// right before change number N, if the file `die_at` contains N.
+///
+/// A change is a rename, a removal, a file opened for writing, or a shell command. A command whose
+/// output LuaRocks discards counts only if it runs `rm`.
 const CRASH_HOOK: &str = r#"
 local here = os.getenv("HOOK_DIR")
 local execute, open = os.execute, io.open
@@ -599,7 +603,7 @@ async fn crash_before_each_change(change: Change) {
         }
         fixture.assert_tree_has(None, &context);
 
-        // Without a crash, the number is past LuaRocks's last change.
+        // If the first try worked, LuaRocks makes fewer changes than this, so all were tested.
         if first_try.is_ok() {
             // A much lower number would mean that the hook does not work.
             assert!(
@@ -810,13 +814,13 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
 
         // Both kinds of link directory have the module. Each directory needs its own number.
         let list = [(&package, method)];
-        for (number, links) in [
+        for (link_dir_number, links) in [
             (10 + number, LinkTargets::Staged),
             (20 + number, LinkTargets::Placed),
         ] {
             let link_dir = node
                 .packages
-                .create_link_dir(number as u64, &wanted(&list), links)
+                .create_link_dir(link_dir_number as u64, &wanted(&list), links)
                 .unwrap()
                 .unwrap();
             assert_eq!(
@@ -898,7 +902,10 @@ async fn a_link_dir_can_hide_a_plugin() {
     node.stage(&package, &method).await.unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
     let placement = release(&package, &method).placement();
-    assert!(node.packages.is_reachable(&package.plugin, &placement));
+    assert!(
+        node.packages
+            .removal_affects_shared_tree(&package.plugin, &placement)
+    );
 
     // Each module of the release gets a stub that fails like a missing module.
     let hidden = node

@@ -9,6 +9,9 @@
 //! A *grant* is the control plane's permission to change a plugin. A *preflight* tests a list of
 //! plugins in a scratch Kong. The *proven* list is the last one that Kong was seen to run.
 //!
+//! `Enact` reloads a running Kong, and `Arrange` edits kong.conf for one that is down. `Drain` and
+//! `Undrain` run the *hooks* that take the node out of its load balancer and bring it back.
+//!
 //! Each seed gives one history. A failure prints its seed, and `KCTL_SEED=N` runs only that one.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
@@ -68,6 +71,15 @@ enum Outcome {
     Failure,
 }
 
+/// The ways in which a reload fails.
+#[derive(Clone, Copy)]
+enum ReloadFailure {
+    AgentKilledAfterEdit,
+    RejectedBeforeReload,
+    ProofFailsAfterReload,
+    MustWait,
+}
+
 fn injected_failure() -> Failure {
     Failure::new(Code::parse("MADE_UP"), "for the test")
 }
@@ -76,6 +88,7 @@ fn injected_failure() -> Failure {
 struct Node {
     rng: StdRng,
     now: Timestamp,
+    /// How many grants were given so far.
     grants: u64,
     spec: NodeSpec,
     observed: NodeObservation,
@@ -167,22 +180,24 @@ impl Node {
             4 => self.observed.proof_holds = false,
             5 => self.drop_plugins_from_conf(),
             6 => self.damage_files(),
-            8 => self.change_plugins_in_use(),
-            // A person puts the node on hold, or ends its hold.
-            _ if self.rng.random_bool(0.3) => {
-                self.spec.hold = match self.spec.hold {
-                    Some(_) => None,
-                    None => Some(HoldSpec {
-                        drain: self.rng.random_bool(0.5),
-                    }),
-                };
-            }
-            _ => self.now = self.now.plus_ms(1_000),
+            7 if self.rng.random_bool(0.3) => self.toggle_hold(),
+            7 => self.now = self.now.plus_ms(1_000),
+            _ => self.change_plugins_in_use(),
         }
         // A failed hook is soon retried.
         if self.rng.random_bool(0.5) {
             self.observed.hook_failure = None;
         }
+    }
+
+    /// A person puts the node on hold, which stops all changes, or ends its hold.
+    fn toggle_hold(&mut self) {
+        self.spec.hold = match self.spec.hold {
+            Some(_) => None,
+            None => Some(HoldSpec {
+                drain: self.rng.random_bool(0.5),
+            }),
+        };
     }
 
     /// A user removes kctl's plugins from kong.conf.
@@ -323,6 +338,11 @@ impl Node {
             Action::Fetch { .. } | Action::DeleteIdleLinkDirs => {}
         }
 
+        self.assert_need_not_wait(action);
+    }
+
+    /// Checks that no failed hook, hold or pending rollback forbids the action now.
+    fn assert_need_not_wait(&self, action: &Action) {
         let is_hook = matches!(action, Action::Drain { .. } | Action::Undrain);
         let is_rollback = *action == Action::RollBack;
         if is_hook {
@@ -543,7 +563,12 @@ impl Node {
             let stays_listed = self.is_in_conf(&plugin) && !wanted.unlisted.contains(&plugin);
             stays_listed || wanted.listed.contains_key(&plugin)
         });
-        let kind_of_failure = self.rng.random_range(if is_accepted { 0..4 } else { 3..4 });
+        let kind_of_failure = match self.rng.random_range(if is_accepted { 0..4 } else { 3..4 }) {
+            0 => ReloadFailure::AgentKilledAfterEdit,
+            1 => ReloadFailure::RejectedBeforeReload,
+            2 => ReloadFailure::ProofFailsAfterReload,
+            _ => ReloadFailure::MustWait,
+        };
 
         if is_accepted && outcome == Outcome::Success {
             self.edit_conf_and_load(&wanted);
@@ -556,19 +581,17 @@ impl Node {
             return;
         }
         match kind_of_failure {
-            // The agent is killed after the edit.
-            0 => self.edit_conf(&wanted),
-            // The change is rejected before Kong gets it.
-            1 => drop(self.attempts.give_up(plugins, &injected_failure())),
-            // Kong reloads, but the proof fails.
-            2 => {
+            ReloadFailure::AgentKilledAfterEdit => self.edit_conf(&wanted),
+            ReloadFailure::RejectedBeforeReload => {
+                self.attempts.give_up(plugins, &injected_failure());
+            }
+            ReloadFailure::ProofFailsAfterReload => {
                 self.edit_conf_and_load(&wanted);
                 self.observed.proof_holds = false;
                 self.observed.rollback_due = true;
                 self.attempts.give_up(plugins, &injected_failure());
             }
-            // The change has to wait.
-            _ => self.retry_all_later(plugins),
+            ReloadFailure::MustWait => self.retry_all_later(plugins),
         }
     }
 

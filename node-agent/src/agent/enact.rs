@@ -46,8 +46,8 @@ impl Agent {
             Err(error) => return self.record_error(plugins, error),
         };
 
-        // Record ownership before kong.conf changes.
-        // After a crash, the agent would otherwise take the plugin for a user's.
+        // Record the plugins as kctl's before kong.conf changes. After a crash, the agent would
+        // otherwise assume that the user has listed them.
         self.ledger.update("ledger.managed", |record| {
             for plugin in plugins.keys() {
                 record_ownership(record, plugin, spec, observed);
@@ -62,8 +62,8 @@ impl Agent {
             .change_kong(plugins, &wanted, &before, spec, observed)
             .await;
 
-        // A shared tree holds one release of a plugin, so a failure has to restore the former one
-        // there.
+        // A LuaRocks tree that kctl shares with others holds only one release of a plugin. After a
+        // failure, the former release has to be installed there again.
         if outcome.is_err() {
             self.restore_shared_trees(&before).await;
         }
@@ -103,7 +103,10 @@ impl Agent {
                     self.monitor.announce_reload(&before.listed, None)
                 }
                 StepWord::Reloading => self.monitor.announce_reload(&wanted.listed, spec),
-                StepWord::Proving => drop(proof_start.send_replace(Some(Instant::now()))),
+                // The grace period below counts from here.
+                StepWord::Proving => {
+                    proof_start.send_replace(Some(Instant::now()));
+                }
                 _ => {}
             }
             let mut status =
@@ -176,7 +179,7 @@ impl Agent {
                 );
             }
             record.proven = wanted;
-            // The fix replaces what a rollback would have restored.
+            // Kong will start with `wanted`, so the former list no longer has to be restored.
             record.rollback_due = false;
         });
     }
@@ -231,10 +234,11 @@ impl Agent {
                 self.give_up(plugins, &failure)
             }
             EnactError::RollbackPending(failure) => {
-                // Do not insist on a rollback to releases that were only arranged. They may never
-                // load, and the rollback would then block the next fix.
+                // Skip the rollback if its target has releases that no Kong has run yet. They may
+                // never load, and the pending rollback would then block the next fix.
                 self.ledger.update("ledger.put-back-due", |record| {
-                    record.rollback_due = !record.next_start.is_awaited()
+                    let has_target_run = !record.next_start.is_awaited();
+                    record.rollback_due = has_target_run;
                 });
                 self.give_up(plugins, &failure);
             }
@@ -281,9 +285,21 @@ impl Agent {
             tracing::warn!(failure = %why, "could not restore the previous configuration yet");
         }
         let why = observed.repairs_stopped.as_ref().unwrap_or(&why);
-        // Show the obstacle for each plugin that it holds up: those of the failed reload, and those
-        // with a running operation.
-        for (plugin, plugin_spec) in spec.into_iter().flat_map(|spec| &spec.plugins) {
+        if let Some(spec) = spec {
+            self.record_blocked_plugins(spec, observed, why);
+        }
+        tokio::time::sleep(IDLE_INTERVAL).await;
+    }
+
+    /// Records `why` the rollback is stuck for each plugin that waits for it: the plugins of the
+    /// failed reload, and those with a running operation.
+    fn record_blocked_plugins(
+        &mut self,
+        spec: &NodeSpec,
+        observed: &NodeObservation,
+        why: &Failure,
+    ) {
+        for (plugin, plugin_spec) in &spec.plugins {
             let is_unproven = observed.kong.unproven.contains(plugin.as_str());
             if is_unproven || !plugin_spec.operation.is_empty() {
                 self.ledger.update_in_memory(|record| {
@@ -293,12 +309,12 @@ impl Agent {
                 });
             }
         }
-        tokio::time::sleep(IDLE_INTERVAL).await;
     }
 
-    /// Installs files into shared LuaRocks trees. A tree holds one release of a plugin. So before a
-    /// new one replaces the running one, the running configuration is linked to the agent's own
-    /// copies, where a rollback still finds its files.
+    /// Installs the releases of `wanted` into their shared LuaRocks trees.
+    ///
+    /// A tree holds one release of a plugin, so an upgrade overwrites the files that a rollback
+    /// needs. The proven list therefore first gets links to the agent's own copies of these files.
     async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces_loaded_files(wanted, &before) {

@@ -2,6 +2,10 @@
 //!
 //! The scratch Kong loads the files through a temporary link directory. The outcome goes into the
 //! ledger's [`Attempts`], where the reconciler finds it.
+//!
+//! Throughout, `wanted` is the whole list to test, and `plugins` are those that change, each with
+//! the *grant* (the leader's permission) for the change. `observed.proven` is the list that Kong
+//! was last seen to run.
 
 use std::collections::BTreeMap;
 
@@ -27,21 +31,20 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
-        let outcome = match self
+        let mut outcome = self
             .run_scratch_kong(plugins, &mut wanted, how, spec, observed)
-            .await
+            .await;
+
+        // A *rescue* rolls a harmful change back to a release that has run before. A preflight that
+        // reaches no verdict must not delay it, and the reload has its own checks.
+        let is_rescue = purpose(plugins, spec) == Purpose::Rescue;
+        if is_rescue
+            && let Err(failure) = &outcome
+            && preflight::is_inconclusive(&failure.code)
         {
-            // A rescue rolls a harmful change back to a release that has run before, and the reload
-            // has its own checks and its proof. So a preflight without a verdict must not delay it.
-            Err(failure)
-                if purpose(plugins, spec) == Purpose::Rescue
-                    && preflight::is_inconclusive(&failure.code) =>
-            {
-                tracing::warn!(%failure, "going back without a preflight");
-                Ok(PreflightCheck::Skipped)
-            }
-            verdict => verdict,
-        };
+            tracing::warn!(%failure, "going back without a preflight");
+            outcome = Ok(PreflightCheck::Skipped);
+        }
         delete_link_dir(&wanted);
 
         match outcome {
@@ -91,8 +94,10 @@ impl Agent {
         }
     }
 
-    /// Checks that Kong loads without the files. The earlier preflight without the plugin could
-    /// still find its modules if their tree is on the Lua path anyway, so this one hides them.
+    /// Checks that Kong still loads once a plugin's files are deleted from a shared LuaRocks tree.
+    ///
+    /// Other plugins may `require` modules from there. The preflight of the removal could not
+    /// notice that, because the files were still on the Lua path. This one hides them.
     pub(super) async fn ensure_files_not_required(
         &mut self,
         plugin: &PluginName,

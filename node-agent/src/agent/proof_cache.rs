@@ -30,7 +30,7 @@ impl ProofCache {
         });
     }
 
-    /// Checks that the proof still holds.
+    /// Checks that Kong still runs `proven`. Runs the full check if necessary, and caches a pass.
     pub(super) async fn check(
         &mut self,
         gateway: &dyn Runtime,
@@ -45,8 +45,8 @@ impl ProofCache {
             plugins: proven.clone(),
         };
 
-        // Workers that hang do not void the proof. That would cause a reload of the same releases,
-        // which would not make them answer, and would hold up the change that does.
+        // Keep the last proof while Kong's workers hang. Losing it would make the agent reload the
+        // same releases, which cures nothing and delays a change to other releases.
         if kong.is_unresponsive
             && kong.prepared_link_dir == proven.link_dir
             && self.last_proof.as_ref() == Some(&needed_proof)

@@ -137,7 +137,8 @@ fn edit_undo_list(change: impl FnOnce(&mut Vec<Undo>)) {
     }
 }
 
-/// The present content of a file that is about to be replaced.
+/// Reads a file that is about to be replaced, so that a power cut can restore it. Returns `None`
+/// unless a power cut is planned.
 pub fn read_before_replacing(path: &Path) -> Option<Vec<u8>> {
     let mut former = None;
     edit_undo_list(|_| former = fs::read(path).ok());
@@ -177,18 +178,21 @@ pub fn record_directory_sync(directory: &Path) {
                 Undo::Rename { to, .. } => !is_in_directory(to),
             });
         *unsynced = still_unsynced;
-        // Unsynced files in a renamed directory are lost at their new place. The directory's old
-        // name no longer matters.
         for undo in now_durable {
-            let Undo::Rename { from, to, .. } = undo else {
-                continue;
-            };
-            unsynced.retain(|undo| !matches!(undo, Undo::Remove(path) if *path == from));
-            for path in unsynced.iter_mut().filter_map(Undo::path) {
-                if let Ok(rest) = path.strip_prefix(&from) {
-                    *path = to.join(rest);
-                }
+            if let Undo::Rename { from, to, .. } = undo {
+                follow_durable_rename(unsynced, &from, &to);
             }
         }
     });
+}
+
+/// Updates the undo list once a rename is durable. The name `from` no longer exists, and the
+/// unsynced files below it are now below `to`.
+fn follow_durable_rename(unsynced: &mut Vec<Undo>, from: &Path, to: &Path) {
+    unsynced.retain(|undo| !matches!(undo, Undo::Remove(path) if path.as_path() == from));
+    for path in unsynced.iter_mut().filter_map(Undo::path) {
+        if let Ok(relative_path) = path.strip_prefix(from) {
+            *path = to.join(relative_path);
+        }
+    }
 }

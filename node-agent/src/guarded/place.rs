@@ -1,5 +1,8 @@
 //! Resolves a path one name at a time, and notes which other users can influence where it leads.
 //!
+//! The agent often runs as root in directories of other users. Such a user could plant a link, and
+//! so make root read or overwrite any file.
+//!
 //! The result is a [`Place`]: an open directory and a name in it. For a process of root, the walk
 //! records two kinds of risk:
 //!
@@ -88,7 +91,8 @@ impl Place {
         Self::walk(names)
     }
 
-    /// The last name of `path` itself, even if it is a link.
+    /// The place at which to create, replace or delete `path`. A link at the last name is not
+    /// followed.
     ///
     /// # Errors
     /// As [`Self::inside`] and [`Self::check_writable`].
@@ -194,8 +198,8 @@ impl Place {
 
     /// The file's owner, if that is not root while this process is.
     fn foreign_owner(&self, file: &Metadata) -> Option<Owner> {
-        let is_foreign =
-            ![0, self.system_owner].contains(&file.uid()) && rustix::process::geteuid().is_root();
+        let belongs_to_root = file.uid() == 0 || file.uid() == self.system_owner;
+        let is_foreign = !belongs_to_root && rustix::process::geteuid().is_root();
         is_foreign.then(|| (file.uid(), file.gid()))
     }
 
@@ -217,8 +221,9 @@ impl Place {
         self.directory_path.join(&self.name)
     }
 
-    /// A path through the open directory, valid while this value lives. Use it only for calls that
-    /// do not follow a link at the last name, such as an exclusive creation or a rename.
+    /// A path through the descriptor of the open directory in `/proc`, valid while this value
+    /// lives. Use it only for calls that do not follow a link at the last name, such as an
+    /// exclusive creation or a rename.
     pub fn pinned(&self) -> PathBuf {
         self.pinned_directory().join(&self.name)
     }

@@ -2,6 +2,9 @@
 //!
 //! The agent lists them in its status, and packs one as a release when the cluster adopts it. It
 //! never changes their files.
+//!
+//! `record` is the content of the ledger, the agent's state file. Its `proven` list has the
+//! releases that kctl has installed and has seen Kong run.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,38 +68,48 @@ impl Packages {
         record: &LedgerState,
         cache: &mut DiscoveryCache,
     ) -> FoundPlugin {
-        // Set if kctl itself has installed the plugin.
-        let release = record.proven.listed.get(&plugin);
-        let dir = match release {
-            Some(release) => self.placed_dir(&plugin, &release.placement()),
-            None => path_method::find(&plugin, None, kong.lua_path.as_deref()).ok(),
-        };
-        let digest = match release {
-            Some(release) => Some(release.digest),
-            None => dir
-                .as_ref()
-                .and_then(|dir| cached_digest(cache, &plugin, dir)),
-        };
         let loaded_version = kong
             .loaded
             .as_ref()
             .and_then(|loaded| loaded.get(plugin.as_str()));
-        let version = match (loaded_version, release) {
-            (None, _) => String::new(),
-            (Some(_), Some(release)) => release.version.clone(),
-            (Some(version), None) => version.clone().unwrap_or_default(),
-        };
+        let is_loaded = loaded_version.is_some();
 
+        // If kctl itself has installed the plugin, the ledger describes it.
+        if let Some(release) = record.proven.listed.get(&plugin) {
+            let dir = self.placed_dir(&plugin, &release.placement());
+            let version = if is_loaded {
+                release.version.clone()
+            } else {
+                String::new()
+            };
+            return FoundPlugin {
+                plugin,
+                version,
+                digest: Some(release.digest),
+                dir: dir.map(|dir| dir.display().to_string()).unwrap_or_default(),
+                loaded: is_loaded,
+                placed: Some(release.method.clone()),
+                external: false,
+                set_nginx: release.set_nginx,
+            };
+        }
+
+        // Otherwise look for its files on Kong's Lua path, and take its version from Kong.
+        let dir = path_method::find(&plugin, None, kong.lua_path.as_deref()).ok();
+        let digest = dir
+            .as_ref()
+            .and_then(|dir| cached_digest(cache, &plugin, dir));
+        // A plugin without Lua files can only come from a plugin server.
+        let is_external = kong.has_plugin_servers && dir.is_none();
         FoundPlugin {
-            // A plugin without Lua files can only come from a plugin server.
-            external: kong.has_plugin_servers && release.is_none() && dir.is_none(),
-            version,
-            set_nginx: release.is_some_and(|release| release.set_nginx),
-            loaded: loaded_version.is_some(),
-            dir: dir.map(|dir| dir.display().to_string()).unwrap_or_default(),
-            digest,
-            placed: release.map(|release| release.method.clone()),
             plugin,
+            version: loaded_version.cloned().flatten().unwrap_or_default(),
+            digest,
+            dir: dir.map(|dir| dir.display().to_string()).unwrap_or_default(),
+            loaded: is_loaded,
+            placed: None,
+            external: is_external,
+            set_nginx: false,
         }
     }
 

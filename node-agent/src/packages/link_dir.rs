@@ -6,6 +6,10 @@
 //!
 //! Each change creates a new link directory: changing a link under a running Kong would mix
 //! releases inside its workers.
+//!
+//! A *placement* is a release with the method that installed it. Its *staged* files are the agent's
+//! own copy, and its *placed* files are those that Kong loads. The two differ only for a release in
+//! a shared LuaRocks tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,8 +30,8 @@ use crate::guarded;
 use crate::reconcile::Conflicts;
 use crate::wanted::WantedPlugins;
 
-/// The relative path from the directory of `path` in a link directory to the Lua directory.
-/// Relative links still work if that is mounted elsewhere.
+/// The way up from the link `gen/N/<path>` to `lua_dir`, such as `../../..` for `resty/a.lua`.
+/// Links are relative so that they still work if `lua_dir` is mounted elsewhere.
 fn path_to_lua_dir(path: &str) -> PathBuf {
     // One level for each directory in `path`, and two for `gen/N`.
     let depth = path.matches('/').count() + 2;
@@ -46,6 +50,14 @@ fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()>
     } else {
         Err(io::Error::other(format!("{path} leads out of it")))
     }
+}
+
+/// Whether `link` leads to `target`, and that exists.
+fn resolves_to(link: &Path, target: &Path) -> bool {
+    let Ok(actual) = fs::canonicalize(link) else {
+        return false;
+    };
+    fs::canonicalize(target).is_ok_and(|expected| actual == expected)
 }
 
 /// The number of links below a directory.
@@ -139,8 +151,8 @@ impl Packages {
         self.build_link_dir(number, wanted, LinkTargets::Placed, &stubs.collect())
     }
 
-    /// Finds pairs of releases that bring the same extra with different content. Skips pairs of
-    /// `proven` releases, so that a node at rest reads no module.
+    /// Finds pairs of releases that bring the same extra with different content. Two `proven`
+    /// releases already run together, so their files are not read.
     pub fn find_conflicts(
         &self,
         stored: &BTreeMap<PluginName, BTreeSet<Placement>>,
@@ -242,6 +254,7 @@ impl Packages {
         links: LinkTargets,
     ) -> Result<(), Failure> {
         // Two plugins may contain the same module if its content is equal.
+        // This maps each extra to the first plugin that has it, and to the digest of its content.
         let mut providers: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let placement = release.placement();
@@ -355,13 +368,12 @@ impl Packages {
         let Ok(targets_by_path) = self.plan_links(wanted, LinkTargets::Placed) else {
             return false;
         };
-        let is_link_right = |(path, link_target): (&String, &PathBuf)| {
-            let actual_target = fs::canonicalize(link_dir.join(path)).ok();
-            actual_target.is_some() && actual_target == fs::canonicalize(link_target).ok()
-        };
+
         link_dir.starts_with(self.root.join("gen"))
             && count_links(link_dir) == targets_by_path.len()
-            && targets_by_path.iter().all(is_link_right)
+            && targets_by_path
+                .iter()
+                .all(|(path, target)| resolves_to(&link_dir.join(path), target))
     }
 
     /// Link directories that are not in `used`.

@@ -20,14 +20,14 @@ use crate::durable;
 impl Packages {
     /// Whether removing the placement deletes modules from a shared LuaRocks tree. Other code can
     /// load them from there, without kctl's entry in the Lua path.
-    pub fn is_reachable(&self, plugin: &PluginName, placement: &Placement) -> bool {
+    pub fn removal_affects_shared_tree(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let tree = placement.method.shared_tree();
         tree.is_some_and(|tree| self.tree(plugin, tree).is_ours(&placement.digest))
             && !self.is_needed_by_other_placement(plugin, placement)
     }
 
-    /// Whether another placement needs the same files in the same tree. It differs only in how it
-    /// was built.
+    /// Whether another placement needs the same files in the same tree. That happens if the release
+    /// was installed both from its sources and as a packed rock.
     fn is_needed_by_other_placement(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let has_same_files = |other: &Placement| {
             other != placement
@@ -112,9 +112,10 @@ impl Packages {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             other => other.map_err(|e| io_failure("cannot delete", slot, &e))?,
         }
-        self.sync_removal(slot);
+        self.sync_and_prune_parent(slot);
 
-        // The tree belongs to the agent and is deleted as a whole, even if LuaRocks fails.
+        // Let LuaRocks uninstall its rocks, unless it runs as another user than the agent, who owns
+        // this tree. In any case, the whole tree is deleted below.
         let work_dir = self.create_work_dir(None)?;
         if !work_dir.rights.drops_root() {
             for rock in luarocks::installed_rocks(&tree) {
@@ -140,14 +141,14 @@ impl Packages {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
             }
-            self.sync_removal(slot);
+            self.sync_and_prune_parent(slot);
             trash.close()
         };
         delete().map_err(|e| io_failure("cannot delete", slot, &e))
     }
 
-    /// Makes the removal of a slot durable.
-    fn sync_removal(&self, slot: &Path) {
+    /// Makes the removal of a slot durable, and deletes the directory above it if that is empty.
+    fn sync_and_prune_parent(&self, slot: &Path) {
         let Some(parent) = slot.parent() else {
             return;
         };

@@ -7,9 +7,9 @@
 //! partial installs. Modules of a plugin without a claim belong to others, and kctl never changes
 //! them.
 //!
-//! The agent locks the tree, and hashes it after LuaRocks ran. Before an upgrade replaces files
-//! that Kong runs, the agent links the rollback target to its own copies. It deletes files only
-//! after a scratch Kong loaded without them.
+//! `stage.rs` calls [`RockTree::check`] and [`RockTree::deploy`], and `remove.rs` calls
+//! [`RockTree::undeploy`]. All three lock the tree. Their [`WorkDir`] has the rights of the user
+//! who runs LuaRocks. A release's *extras* are its modules outside `kong/plugins/<plugin>`.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -55,7 +55,7 @@ struct Claim {
 /// One plugin in one tree, for one agent.
 pub(super) struct RockTree<'a> {
     pub luarocks: &'a Luarocks,
-    /// The agent's Lua directory.
+    /// The agent's Lua directory, which identifies this agent among the owners of a claim.
     pub owner: &'a Path,
     pub tree: &'a Path,
     pub plugin: &'a PluginName,
@@ -73,12 +73,11 @@ impl RockTree<'_> {
     fn read_claim(&self) -> Option<Claim> {
         let mut claim: Claim = durable::read_json(&self.claim_path())?;
         // After a move of the agent's `lua_dir`, the claim may still name the former one.
-        let former = self
-            .luarocks
-            .agent
-            .as_ref()
-            .and_then(|agent| agent.former_lua_dir.as_ref());
-        if former.is_some_and(|former| claim.owners.remove(former)) {
+        if let Some(agent) = &self.luarocks.agent
+            && let Some(former_lua_dir) = &agent.former_lua_dir
+            && claim.owners.contains(former_lua_dir)
+        {
+            claim.owners.remove(former_lua_dir);
             claim.owners.insert(self.owner.to_owned());
         }
         Some(claim)
@@ -129,7 +128,8 @@ impl RockTree<'_> {
         self.ensure_no_foreign_files(work_dir, package).await
     }
 
-    /// Installs the release into the tree, unless it is there already.
+    /// Installs the release into the tree, unless it is there already. With `make`, LuaRocks builds
+    /// the rock from its sources instead of installing a packed one.
     ///
     /// # Errors
     /// As [`Self::check`] and [`Luarocks::install`], `DIGEST_MISMATCH`.
@@ -163,7 +163,7 @@ impl RockTree<'_> {
         let is_resumed = claim
             .as_ref()
             .is_some_and(|claim| claim.digest == digest && claim.owners.contains(self.owner));
-        let mut claim = self.extend_claim(claim, package);
+        let claim = self.extend_claim(claim, package);
 
         // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would
         // look foreign.
@@ -184,7 +184,17 @@ impl RockTree<'_> {
             self.delete_backups(work_dir, package);
         }
 
-        if self.has_release(&digest) {
+        self.finish_install(work_dir, package, claim)
+    }
+
+    /// Verifies the files that LuaRocks has installed, and drops the former releases from `claim`.
+    fn finish_install(
+        &self,
+        work_dir: &WorkDir,
+        package: &Package,
+        mut claim: Claim,
+    ) -> Result<(), Failure> {
+        if self.has_release(&package.digest()) {
             // The former releases are gone, so narrow the claim to the new one.
             self.delete_displaced_dirs(work_dir, &claim)?;
             claim.extras = self.extras.iter().cloned().collect();
@@ -252,9 +262,10 @@ impl RockTree<'_> {
         }
     }
 
-    /// Removes the release from the tree, if kctl installed it and no other agent needs it. `files`
-    /// are the release's own. Returns the remaining files in the plugin's directory, which kctl did
-    /// not install, relative to it.
+    /// Removes the release from the tree, if kctl installed it and no other agent needs it.
+    ///
+    /// `files` and `extras` list the content of the release. Returns the files of others that
+    /// remain in the plugin's directory.
     ///
     /// # Errors
     /// `LUAROCKS_…`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `REMOVE_INCOMPLETE`.
@@ -281,15 +292,7 @@ impl RockTree<'_> {
         }
 
         let rock = Rock::of(self.plugin, &claim.version);
-        self.repair_records(work_dir, &rock).await?;
-        // An interrupted upgrade leaves the former version too.
-        for version in installed_rocks(self.tree)
-            .into_iter()
-            .filter(|installed| installed.name == rock.name)
-        {
-            self.luarocks.remove(work_dir, self.tree, &version).await?;
-        }
-        self.repair_records(work_dir, &rock).await?;
+        self.uninstall_all_versions(work_dir, &rock).await?;
         self.delete_displaced_dirs(work_dir, &claim)?;
 
         let foreign_files = self.delete_leftover_files(work_dir, files, extras)?;
@@ -305,6 +308,25 @@ impl RockTree<'_> {
 
         // Delete the claim last, so that a retry after a failure still treats the files as kctl's.
         work_dir.prune(&self.dir(), &self.tree.join(TREE_LUA_DIR));
+        self.delete_claim(work_dir)?;
+        Ok(foreign_files)
+    }
+
+    /// Lets LuaRocks remove every version of the rock. An interrupted upgrade leaves more than one.
+    async fn uninstall_all_versions(&self, work_dir: &WorkDir, rock: &Rock) -> Result<(), Failure> {
+        self.repair_records(work_dir, rock).await?;
+        for installed in installed_rocks(self.tree) {
+            if installed.name == rock.name {
+                self.luarocks
+                    .remove(work_dir, self.tree, &installed)
+                    .await?;
+            }
+        }
+        self.repair_records(work_dir, rock).await
+    }
+
+    /// Deletes the claim, and its directory if that is empty afterwards.
+    fn delete_claim(&self, work_dir: &WorkDir) -> Result<(), Failure> {
         let claim = self.claim_path();
         work_dir
             .remove_file(&claim)
@@ -313,11 +335,11 @@ impl RockTree<'_> {
             claim.parent().unwrap_or(&claim),
             &self.tree.join("lib/luarocks"),
         );
-        Ok(foreign_files)
+        Ok(())
     }
 
-    /// Deletes the unchanged files of the release that LuaRocks has left. It no longer knows them
-    /// if it was killed halfway before. Returns the other files in the plugin's directory.
+    /// Deletes the unchanged files of the release that are still in the tree. A LuaRocks that was
+    /// killed may have lost its record of them. Returns the other files in the plugin's directory.
     fn delete_leftover_files(
         &self,
         work_dir: &WorkDir,
@@ -409,7 +431,7 @@ impl RockTree<'_> {
     }
 
     /// Creates the tree's directories, and checks that LuaRocks's user can write to them.
-    fn ensure_writable(&self, work_dir: &WorkDir) -> io::Result<()> {
+    fn create_writable_dirs(&self, work_dir: &WorkDir) -> io::Result<()> {
         let rights = &work_dir.rights;
         // Root may have made directories here, which the tree's user could not change.
         if rights.drops_root() {
@@ -446,7 +468,7 @@ impl RockTree<'_> {
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn lock(&self, work_dir: &WorkDir) -> Result<LockFile, Failure> {
         let not_writable = |error| self.write_failure(work_dir, &error);
-        self.ensure_writable(work_dir).map_err(not_writable)?;
+        self.create_writable_dirs(work_dir).map_err(not_writable)?;
 
         let deadline = Instant::now() + LOCK_TIMEOUT;
         let file = loop {
@@ -546,8 +568,8 @@ impl RockTree<'_> {
         Failure::new(Code::MODULE_OWNED_BY, message)
     }
 
-    /// Whether the rock has modules of the plugin. LuaRocks is asked only if the rock's list of
-    /// files has its name.
+    /// Whether another rock has modules of the plugin. Runs LuaRocks only if the rock's list of
+    /// files mentions the plugin.
     async fn has_modules(&self, work_dir: &WorkDir, rock: &Rock) -> Result<bool, Failure> {
         let manifest =
             guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();

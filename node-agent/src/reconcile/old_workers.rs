@@ -15,7 +15,7 @@ use super::NodeObservation;
 /// A bad release and its rollback leave two sets of old workers, which must not hold up the fix.
 const SETS_OF_A_ROLLBACK: usize = 2;
 
-/// Why the change that an operation wants for the plugin does not begin yet.
+/// Returns `TOO_MANY_OLD_WORKERS` if an operation's change of the plugin has to wait.
 pub fn find_obstacle(
     plugin: &PluginName,
     spec: &NodeSpec,
@@ -23,7 +23,8 @@ pub fn find_obstacle(
 ) -> Option<Failure> {
     let plugin_spec = spec.plugins.get(plugin)?;
     let kong = &observed.kong;
-    // Outside of an operation, the node repairs itself or catches up, perhaps with a rollback.
+    // Only a change within an operation waits. Any other reload repairs the node or lets it catch
+    // up with its group, and may be a rollback.
     let is_change = !plugin_spec.operation.is_empty()
         && plugin_spec.enabled.as_ref() != observed.proven.listed.get(plugin);
     // After a crash of the agent, Kong may run the change already.
@@ -38,6 +39,7 @@ pub fn find_obstacle(
         _ if Mutant::RescueWaitsForOldWorkers.is_planted() => usual_limit,
         Purpose::Change => usual_limit,
         Purpose::Fix => usual_limit.saturating_add(SETS_OF_A_ROLLBACK),
+        // Both go back to a former release.
         Purpose::Return | Purpose::Rescue => return None,
     };
     if kong.old_worker_sets < limit && !kong.lacks_memory {

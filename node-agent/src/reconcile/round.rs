@@ -9,6 +9,9 @@
 //! A plugin is *listed* if Kong's `plugins` setting names it: in kong.conf, or in the *prepared*
 //! configuration that `kong prepare` has rendered from it. The *proven* list is the last one that
 //! Kong was seen to run. A *foreign* plugin is listed, but not by this agent.
+//!
+//! The plugin's spec names the release to run (`enabled`; `None` removes the plugin), the releases
+//! whose files the node needs (`staged`), and a release to test in a scratch Kong (`preflight`).
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -20,7 +23,7 @@ use kctl_shared::spec::{KongState, NodeSpec, Placement, PluginSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 
 use super::companions::{self, Choice};
-use super::{NodeObservation, dropped_from_conf, is_ready_to_start, preflight_level};
+use super::{NodeObservation, dropped_from_conf, is_down_with_proven_conf, preflight_level};
 use crate::action::Action;
 use crate::attempts::Attempts;
 use crate::gateway::{Preflight, WantedPlugins};
@@ -51,8 +54,8 @@ pub(super) struct PluginRound<'a> {
 impl PluginRound<'_> {
     /// Returns `None` if the plugin needs nothing, or has to wait.
     pub(super) fn next_step(&self) -> Option<NextStep> {
-        if self.is_held() {
-            // An operation may stage another release, but the present state stays.
+        if self.is_held_after_restore() {
+            // A running operation may still fetch and test a release, which does not affect Kong.
             let may_stage = !self.spec.operation.is_empty() && self.may_try();
             return if may_stage { self.plan_staging() } else { None };
         }
@@ -70,6 +73,7 @@ impl PluginRound<'_> {
             .or_else(|| self.plan_reload())
     }
 
+    /// False after a final failure, and during the pause before a retry.
     fn may_try(&self) -> bool {
         self.attempts
             .may_try(self.plugin, self.spec.grant, self.now)
@@ -94,7 +98,10 @@ impl PluginRound<'_> {
 
         let release = self.spec.preflight.as_ref()?;
         let level = preflight_level(self.spec);
-        if self.attempts.has_passed_step(plugin, grant, release, level) {
+        if self
+            .attempts
+            .has_passed_under_grant(plugin, grant, release, level)
+        {
             return None;
         }
         Some(NextStep::now(self.preflight_action(Some(release), level)))
@@ -111,10 +118,10 @@ impl PluginRound<'_> {
         let is_due = match enabled {
             Some(_) => {
                 let was_undone_by_others = awaits_start && self.is_dropped_from_conf();
-                !self.has_proven_release() || (was_undone_by_others && observed.policy.heal)
+                !self.is_enabled_release_proven() || (was_undone_by_others && observed.policy.heal)
             }
-            // Remove only a name that Kong has never read. Any other removal needs a running Kong
-            // as its proof.
+            // While Kong is down, a plugin is removed only if it was arranged and Kong has never
+            // prepared it. Any other removal waits until a running Kong can confirm it.
             None => awaits_start && !self.is_named_in(&observed.kong.prepared_plugins),
         };
         if !is_due {
@@ -123,12 +130,12 @@ impl PluginRound<'_> {
         Some(NextStep::now(Action::Arrange {
             plugin: self.plugin.clone(),
             grant: self.spec.grant,
-            wanted: self.list_with(enabled),
+            wanted: self.proven_list_with(enabled),
         }))
     }
 
     /// Whether the release to enable is the proven or arranged one.
-    fn has_proven_release(&self) -> bool {
+    fn is_enabled_release_proven(&self) -> bool {
         match (
             self.observed.proven.listed.get(self.plugin),
             &self.spec.enabled,
@@ -147,21 +154,21 @@ impl PluginRound<'_> {
     /// to enable.
     fn starts_as_wanted(&self) -> bool {
         let kong = &self.observed.kong;
-        is_ready_to_start(self.observed)
+        is_down_with_proven_conf(self.observed)
             && kong.prepared_link_dir == kong.conf_link_dir
-            && self.has_proven_release()
+            && self.is_enabled_release_proven()
     }
 
     /// Asks for a reload if the running Kong differs from the spec, or first for its preflight.
     fn plan_reload(&self) -> Option<NextStep> {
-        // Kong must run for this; the status says why it does not.
         if self.observed.kong.facts.state != KongState::Running
             || self.is_as_wanted()
             || self.is_foreign()
         {
             return None;
         }
-        // The reloads for repairs are used up (I21). Restoring kong.conf takes none.
+        // The agent has stopped reloading Kong for repairs; see `repairs.rs`. It may still restore
+        // kong.conf, because that needs no reload.
         if self.observed.repairs_stopped.is_some()
             && self.needs_repair()
             && !self.only_conf_differs()
@@ -169,36 +176,47 @@ impl PluginRound<'_> {
             return None;
         }
 
-        // An arranged release was tested when it was arranged. A plugin that is given back to the
-        // user runs the user's own copy again. Every other change needs a preflight first.
-        let enabled = self.spec.enabled.as_ref();
-        let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_proven_release();
-        let has_passed = self
-            .attempts
-            .has_passed(self.plugin, enabled, Preflight::Parse);
-        if !is_arranged && !self.gives_back() && !has_passed {
-            return Some(NextStep::now(
-                self.preflight_action(enabled, Preflight::Parse),
-            ));
+        if self.needs_preflight() {
+            let preflight = self.preflight_action(self.spec.enabled.as_ref(), Preflight::Parse);
+            return Some(NextStep::now(preflight));
         }
         Some(NextStep::Reload)
     }
 
+    /// Whether the change still has to be tested before the running Kong gets it.
+    fn needs_preflight(&self) -> bool {
+        // An arranged release was tested when it was arranged.
+        if self.observed.next_start.awaits(self.plugin) && self.is_enabled_release_proven() {
+            return false;
+        }
+        // A plugin that is given back runs the user's own copy again.
+        if self.gives_back() {
+            return false;
+        }
+        let enabled = self.spec.enabled.as_ref();
+        !self
+            .attempts
+            .has_passed(self.plugin, enabled, Preflight::Parse)
+    }
+
     /// Whether the spec asks for what was proven, but the node differs from it.
     pub(super) fn needs_repair(&self) -> bool {
-        self.was_proven() && !self.is_as_wanted() && !self.is_foreign() && !self.is_held()
+        self.proven_list_matches_spec()
+            && !self.is_as_wanted()
+            && !self.is_foreign()
+            && !self.is_held_after_restore()
     }
 
     /// Whether the proven list has the plugin as the spec wants it: with that release, or not at
     /// all.
-    fn was_proven(&self) -> bool {
+    fn proven_list_matches_spec(&self) -> bool {
         match self.spec.enabled {
-            Some(_) => self.has_proven_release(),
+            Some(_) => self.is_enabled_release_proven(),
             None => !self.observed.proven.listed.contains_key(self.plugin),
         }
     }
 
-    /// Whether restoring kong.conf is all the repair, so that it takes no reload.
+    /// Whether Kong still runs the right files, so that restoring kong.conf repairs the node.
     fn only_conf_differs(&self) -> bool {
         let observed = self.observed;
         observed.proof_holds && observed.tainted.is_empty() && self.is_dropped_from_conf()
@@ -222,7 +240,7 @@ impl PluginRound<'_> {
             .attempts
             .failure(self.plugin, self.spec.grant)
             .is_some();
-        !self.is_held()
+        !self.is_held_after_restore()
             && !has_failed
             && self.plan_staging().is_none()
             && matches!(self.plan_reload(), Some(NextStep::Reload))
@@ -232,7 +250,7 @@ impl PluginRound<'_> {
         let plugins = [(self.plugin.clone(), self.spec.grant)].into();
         Action::Preflight {
             plugins,
-            wanted: self.list_with(release),
+            wanted: self.proven_list_with(release),
             how,
         }
     }
@@ -249,17 +267,17 @@ impl PluginRound<'_> {
 
     /// The last proven configuration with only this plugin changed, so that a failure is attributed
     /// to the right plugin.
-    fn list_with(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
+    fn proven_list_with(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
         wanted.link_dir = None;
         wanted.change(self.plugin, release);
         wanted
     }
 
-    /// The plugins that a reload for this one has to change, itself included; `None` while files of
-    /// one are missing.
+    /// The plugins that must change in the same reload because they share a Lua module, including
+    /// this one. `None` while the node lacks the files of one of them.
     pub(super) fn companions(&self, spec: &NodeSpec) -> Option<BTreeSet<PluginName>> {
-        let mut wanted = self.list_with(self.spec.enabled.as_ref());
+        let mut wanted = self.proven_list_with(self.spec.enabled.as_ref());
         companions::add(
             &mut wanted,
             self.plugin,
@@ -276,33 +294,37 @@ impl PluginRound<'_> {
             Some(_) => {
                 let has_drifted = observed.policy.heal
                     && (observed.tainted.contains(self.plugin) || self.is_dropped_from_conf());
-                self.was_proven() && observed.proof_holds && !has_drifted
+                self.proven_list_matches_spec() && observed.proof_holds && !has_drifted
             }
             None => {
                 let is_surely_gone = self.is_gone() && !self.is_loaded_state_unknown();
-                self.was_proven() && (self.is_foreign() || is_surely_gone)
+                self.proven_list_matches_spec() && (self.is_foreign() || is_surely_gone)
             }
         }
     }
 
-    /// Whether nothing that the agent started can still load the plugin: neither `plugins`, nor an
-    /// edit with an unknown outcome, nor workers that read such an edit.
+    /// Whether the plugin is not listed, and no change by this agent can have left it loaded.
     pub(super) fn is_gone(&self) -> bool {
         if self.is_listed() {
             return false;
         }
+        // This agent has never listed the plugin.
+        if !self.observed.managed.contains(self.plugin) {
+            return true;
+        }
 
+        // The outcome of an earlier change is unknown, so workers may have loaded the plugin.
         let kong = &self.observed.kong;
-        let is_managed = self.observed.managed.contains(self.plugin);
-        let is_loaded = kong
+        if kong.unproven.contains(self.plugin.as_str()) {
+            return false;
+        }
+
+        // Kong's own list of loaded plugins counts only if no old worker can have sent it.
+        let is_reported_as_loaded = kong
             .loaded
             .as_ref()
             .is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()));
-        // While old workers run, the list of loaded plugins may come from one of them.
-        let has_no_old_workers = kong.facts.old_workers == 0;
-        let has_unproven_edit = kong.unproven.contains(self.plugin.as_str());
-        let may_be_loaded = has_unproven_edit || (is_loaded && has_no_old_workers);
-        !is_managed || !may_be_loaded
+        !is_reported_as_loaded || kong.facts.old_workers > 0
     }
 
     /// Whether it is unknown what the workers have loaded. Only a reload settles that.
@@ -326,9 +348,13 @@ impl PluginRound<'_> {
 
     /// Whether a cluster restored from a backup wants a state that the node does not have. A person
     /// decides which is right.
-    pub(super) fn is_held(&self) -> bool {
+    pub(super) fn is_held_after_restore(&self) -> bool {
         let observed = self.observed;
-        if observed.held.get(self.plugin) != Some(&self.spec.enabled) {
+        let Some(enabled_at_restore) = observed.held.get(self.plugin) else {
+            return false;
+        };
+        // The cluster has made a new decision since it was restored.
+        if *enabled_at_restore != self.spec.enabled {
             return false;
         }
         let wanted: BTreeSet<Placement> =
@@ -338,24 +364,23 @@ impl PluginRound<'_> {
             Some(stored) => *stored != wanted,
             None => !wanted.is_empty(),
         };
-        !self.was_proven() || has_other_files
+        !self.proven_list_matches_spec() || has_other_files
     }
 
     /// Whether the plugin is listed, but this agent has neither added it nor is to adopt it.
     pub(super) fn is_foreign(&self) -> bool {
-        !self.observed.managed.contains(self.plugin)
-            && (!self.spec.adopt || self.gives_back())
-            && self.is_listed()
+        let is_managed = self.observed.managed.contains(self.plugin);
+        let is_being_adopted = self.spec.adopt && !self.gives_back();
+        self.is_listed() && !is_managed && !is_being_adopted
     }
 
-    /// Whether the spec rolls a takeover back, so that the plugin stays listed for its former
-    /// owner.
+    /// Whether the spec rolls back the operation in which kctl took the plugin over from the user.
+    /// The plugin then stays listed.
     pub(super) fn gives_back(&self) -> bool {
         self.observed.takeovers.gives_back(self.plugin, self.spec)
     }
 
-    /// Deletes files that neither `plugins`, nor the proven list, nor a worker of any age needs
-    /// (I1).
+    /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1).
     fn plan_delete(&self) -> Option<Action> {
         let is_pausing = self
             .attempts
@@ -385,6 +410,7 @@ impl PluginRound<'_> {
     /// Whether Kong could still load files of the plugin that the spec no longer names.
     fn may_kong_need_old_files(&self) -> bool {
         let kong = &self.observed.kong;
+        // Workers from before a reload may load any file. A mutant is a bug that tests switch on.
         if kong.facts.old_workers > 0 && !Mutant::OldWorkersIgnored.is_planted() {
             return true;
         }

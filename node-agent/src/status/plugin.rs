@@ -42,8 +42,8 @@ impl PluginReport<'_> {
 
         if let Some(step) = current_step {
             status.word = step;
-            // Keep showing why earlier tries had to wait. Tries take longer than the pauses between
-            // them, so users would hardly see it. A try that has reached the proof is past that.
+            // Keep showing why earlier tries had to wait. The pauses between tries are short, so
+            // users would hardly see the reason otherwise. At `Proving`, the obstacle is gone.
             status.waiting = match step {
                 StepWord::Proving => None,
                 _ => attempts.repeated_wait(plugin, spec.grant).cloned(),
@@ -66,8 +66,9 @@ impl PluginReport<'_> {
             status.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
             status.word = StepWord::Held;
         } else if status.failure.is_none() {
-            status.waiting = reconcile::old_workers::find_obstacle(plugin, node_spec, observed)
-                .or(status.waiting);
+            let too_many_old_workers =
+                reconcile::old_workers::find_obstacle(plugin, node_spec, observed);
+            status.waiting = too_many_old_workers.or(status.waiting);
         }
         status
     }
@@ -92,13 +93,16 @@ impl PluginReport<'_> {
         } else {
             Stage::Absent
         };
-        let loaded = match proven {
-            // A plugin that Kong runs without a proof must not count as removed either.
-            None if may_be_running && spec.enabled.is_none() => spec.staged.first(),
-            proven => proven,
+        // The leader takes `loaded: None` for a finished removal. So while Kong may still run the
+        // plugin, name a release even though none is proven.
+        let is_removal_unconfirmed = spec.enabled.is_none() && may_be_running;
+        let loaded = if proven.is_none() && is_removal_unconfirmed {
+            spec.staged.first()
+        } else {
+            proven
         };
         let preflighted = spec.preflight.as_ref().filter(|release| {
-            attempts.has_passed_step(
+            attempts.has_passed_under_grant(
                 plugin,
                 spec.grant,
                 release,
@@ -118,6 +122,7 @@ impl PluginReport<'_> {
             failure: self.failure().cloned(),
             waiting: self
                 .find_wait_for_start()
+                .or_else(|| self.find_kept_fix())
                 .or_else(|| self.find_wait(&staged)),
             staged,
             old_workers: observed.kong.facts.old_workers,
@@ -132,8 +137,8 @@ impl PluginReport<'_> {
         self.observed.kong.facts.state == KongState::Running
     }
 
-    /// Whether Kong reports the plugin, or its removal is incomplete. In that case the next reload
-    /// may load it, and one may be in progress.
+    /// Whether Kong reports the plugin as loaded, or its removal is incomplete. Until the removal
+    /// is complete, a reload may load the plugin at any moment.
     fn may_be_loaded(&self) -> bool {
         let observed = self.observed;
         let is_removal_incomplete = self.spec.enabled.is_none()
@@ -257,30 +262,37 @@ impl PluginReport<'_> {
         self.is_as_wanted() && has_wanted_files && !self.observed.rollback_due && !is_repair_waiting
     }
 
-    /// Finds why the agent can do no more for an arranged plugin: Kong still has to start, or the
-    /// node keeps the arranged release because the wanted one has failed.
+    /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.
     fn find_wait_for_start(&self) -> Option<Failure> {
         let release = self.observed.proven.listed.get(self.plugin)?;
         let enabled = self.spec.enabled.as_ref()?;
-        let next_start = &self.observed.next_start;
-        let version = &release.version;
-
-        if release.is_same_as(enabled) {
-            let is_down = self.observed.kong.facts.state == KongState::Down;
-            if is_down && next_start.awaits(self.plugin) && !self.is_dropped_from_conf() {
-                let message =
-                    format!("Kong is not running; {version} is in place for its next start");
-                return Some(Failure::new(Code::AWAITS_START, message));
-            }
-        } else if self.failure().is_some()
-            && next_start.last_arranged(self.plugin) == Some(release.digest)
-        {
-            let message = format!(
-                "the node keeps {version}, because {} does not load there",
-                enabled.version
-            );
-            return Some(Failure::new(Code::FIX_KEPT, message));
+        let is_down = self.observed.kong.facts.state == KongState::Down;
+        let is_in_place = release.is_same_as(enabled)
+            && self.observed.next_start.awaits(self.plugin)
+            && !self.is_dropped_from_conf();
+        if !is_down || !is_in_place {
+            return None;
         }
-        None
+        let version = &release.version;
+        let message = format!("Kong is not running; {version} is in place for its next start");
+        Some(Failure::new(Code::AWAITS_START, message))
+    }
+
+    /// Reports `FIX_KEPT` if the node keeps an arranged release, because the wanted one has failed.
+    fn find_kept_fix(&self) -> Option<Failure> {
+        let release = self.observed.proven.listed.get(self.plugin)?;
+        let enabled = self.spec.enabled.as_ref()?;
+        let has_change_failed = !release.is_same_as(enabled) && self.failure().is_some();
+        let was_arranged =
+            self.observed.next_start.last_arranged(self.plugin) == Some(release.digest);
+        if !has_change_failed || !was_arranged {
+            return None;
+        }
+        let version = &release.version;
+        let message = format!(
+            "the node keeps {version}, because {} does not load there",
+            enabled.version
+        );
+        Some(Failure::new(Code::FIX_KEPT, message))
     }
 }

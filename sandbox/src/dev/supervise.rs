@@ -131,7 +131,7 @@ pub async fn run(
     while tasks.join_next().await.is_some() {}
 
     for keeper in keepers(&board.plan) {
-        let _unfinished = Command::new(keeper).arg("stop").status().await;
+        let _best_effort = Command::new(keeper).arg("stop").status().await;
     }
     if let Some(database) = &board.plan.database {
         database.drop().await?;
@@ -139,7 +139,8 @@ pub async fn run(
     Ok(())
 }
 
-/// The programs that run the servers of plugins in Go. These outlive Kong and the agent.
+/// The executables of the *keepers*, which supervise the servers of plugins in Go. They outlive
+/// Kong and the agent, so they have to be stopped separately.
 fn keepers(plan: &Plan) -> Vec<PathBuf> {
     let homes = plan
         .nodes
@@ -188,8 +189,8 @@ async fn run_kong(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
         .await
         .map_err(|e| failed(&e))?;
     if output.status.success() {
-        // Tells the agent that this master got no variables. After a stop there is no pid file to
-        // copy.
+        // A copy of the pid file under this name tells the agent that the master was started
+        // without `KONG_…` variables. The copy fails after a stop, when there is no pid file.
         let _ = std::fs::copy(
             node.prefix.join("pids/nginx.pid"),
             node.prefix.join("pids/plain-start.pid"),

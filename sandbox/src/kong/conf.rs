@@ -22,12 +22,13 @@ use super::{enterprise, version};
 /// Where `kong` looks when no `-c` is given.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/kong/kong.conf", "/etc/kong.conf"];
 
-/// Whether this stand-in is installed as the machine's Kong. One in a build directory or a
-/// development cluster is not, and leaves the default files to the real Kong that may own them.
+/// Whether this stand-in is installed as the machine's Kong, and not run from a build directory or
+/// a development cluster. Only then may it read [`DEFAULT_FILES`], which may be a real Kong's.
 pub fn is_installed() -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
     let program = Path::new(&program);
-    program.starts_with("/usr") || program.components().count() == 1
+    let was_found_in_path = program.components().count() == 1;
+    program.starts_with("/usr") || was_found_in_path
 }
 
 /// Where a configuration's text comes from.
@@ -161,9 +162,9 @@ impl Conf {
         self.loaded_plugins().iter().any(|name| name == plugin)
     }
 
-    /// The names in `plugins`, with `bundled` spelled out. `off` first means none at all, elsewhere
-    /// it is skipped.
-    pub fn loaded_plugins(&self) -> Vec<String> {
+    /// The items of the settings that list plugins: names, `bundled` and `off`. If `off` is the
+    /// first item of `plugins`, Kong ignores that whole setting.
+    fn plugin_items(&self) -> Vec<String> {
         // `plugins` exists since Kong 0.14. From 0.6 until then, the bundled plugins always load.
         let mut items = if version::since(0, 14, 0) {
             grammar::items(self.text("plugins"))
@@ -179,9 +180,14 @@ impl Conf {
             items.extend(grammar::items(self.text("custom_plugins")));
         }
 
+        items
+    }
+
+    /// The plugins that Kong loads, with `bundled` expanded and without duplicates.
+    pub fn loaded_plugins(&self) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let mut names = Vec::new();
-        for item in items {
+        for item in self.plugin_items() {
             let expanded: Vec<String> = match item.as_str() {
                 "off" => Vec::new(),
                 "bundled" => bundled().map(str::to_owned).collect(),

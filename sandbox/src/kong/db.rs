@@ -1,4 +1,4 @@
-//! The datastore of a node: entities in one JSON file.
+//! The datastore of the stand-in, kctl's imitation of Kong. All entities are in one JSON file.
 //!
 //! With `database = postgres`, the file belongs to the group: it lies in the directory that
 //! `pg_host` names, as a Postgres socket would, and all nodes with the same directory and
@@ -115,13 +115,27 @@ struct FileStamp {
     size: u64,
 }
 
+/// The file that stands for Postgres: `<pg_host>/<pg_database>[.<pg_schema>].kongdb`.
+fn database_file(conf: &Conf) -> Option<PathBuf> {
+    let directory = PathBuf::from(conf.text("pg_host"));
+    if !directory.is_absolute() {
+        return None;
+    }
+    let database = conf.text("pg_database");
+    let name = match conf.get("pg_schema") {
+        Some(schema) => format!("{database}.{schema}.kongdb"),
+        None => format!("{database}.kongdb"),
+    };
+    Some(directory.join(name))
+}
+
 /// Access to one datastore.
 #[derive(Debug)]
 pub struct Store {
     /// The JSON file. `None` if `pg_host` is no absolute path, which counts as an unreachable
     /// database.
     path: Option<PathBuf>,
-    shared: bool,
+    is_database: bool,
     /// The data that was read last. It is reused while the file is unchanged.
     cache: RefCell<Option<(FileStamp, Rc<Data>)>>,
 }
@@ -129,26 +143,16 @@ pub struct Store {
 impl Store {
     /// The datastore a configuration names.
     pub fn new(conf: &Conf) -> Self {
-        let shared = conf.has_database();
-        let path = if shared {
-            let directory = PathBuf::from(conf.text("pg_host"));
-            let schema = conf
-                .get("pg_schema")
-                .map(|schema| format!(".{schema}"))
-                .unwrap_or_default();
-            directory
-                .is_absolute()
-                .then(|| directory.join(format!("{}{schema}.kongdb", conf.text("pg_database"))))
+        let is_database = conf.has_database();
+        let path = if is_database {
+            database_file(conf)
         } else {
-            Some(
-                conf.prefix()
-                    .join(conf.text("lmdb_environment_path"))
-                    .join("data.mdb"),
-            )
+            let lmdb_dir = conf.prefix().join(conf.text("lmdb_environment_path"));
+            Some(lmdb_dir.join("data.mdb"))
         };
         Self {
             path,
-            shared,
+            is_database,
             cache: RefCell::new(None),
         }
     }
@@ -156,7 +160,7 @@ impl Store {
     /// Whether the store stands for Postgres, which other nodes may share. Otherwise it is the
     /// private store of a node without a database.
     pub fn is_database(&self) -> bool {
-        self.shared
+        self.is_database
     }
 
     /// Whether the database answers.

@@ -1,8 +1,11 @@
-//! Runs plugins in a LuaJIT with a simulated environment of Kong.
+//! Runs plugins in a LuaJIT for the stand-in, kctl's imitation of Kong.
 //!
 //! An [`Engine`] is one VM. It loads the *prelude* (`lua/prelude/*.lua`), which imitates `ngx`, the
 //! PDK and Kong's plugin loader. The prelude calls back into Rust through the [`host`] functions,
 //! which share the state in [`Host`].
+//!
+//! kctl parses Kong's errors, so tracebacks must look like those of a real Kong. That is why chunks
+//! of Lua get the file names and line numbers of Kong's own code.
 //!
 //! Request phases run as coroutines, so that `ngx.sleep` yields to Rust and blocks no worker.
 
@@ -30,7 +33,7 @@ pub use sources::{KONG_LUA, find as source};
 
 /// Runs a Lua chunk in a coroutine, and returns its error with a traceback. The `gsub` removes this
 /// wrapper's own frames, which the traceback of a real nginx would not have.
-const GUARD: &str = r#"
+const RUN_WITH_TRACEBACK: &str = r#"
 local main = ...
 local failure
 local co = coroutine.create(function()
@@ -40,7 +43,9 @@ coroutine.resume(co)
 return failure and (failure:gsub("\n\t%[C%]: in function 'xpcall'\n\tguard:%d+: in function <guard:%d+>", ""))
 "#;
 
-/// Runs `kong config parse` through the same Lua frames as Kong's command line. Returns its error.
+/// Runs `kong config parse` through the same Lua frames as Kong's command line. Returns its error
+/// without the leading `FILE:LINE:`, or `nil`. Its arguments are the loader of the prelude's files
+/// and the compiled `cmd_worker.lua`.
 const CONFIG_PARSE: &str = "\
 local load, worker = ...
 local failure
@@ -195,7 +200,11 @@ impl Engine {
                 .load(text)
                 .set_name(format!("=init_by_lua(nginx-kong.conf:{line})"))
                 .into_function()?;
-            let guarded: Function = self.lua.load(GUARD).set_name("=guard").into_function()?;
+            let guarded: Function = self
+                .lua
+                .load(RUN_WITH_TRACEBACK)
+                .set_name("=guard")
+                .into_function()?;
             guarded.call(main)
         };
         flatten_failure(run())
@@ -206,7 +215,7 @@ impl Engine {
         let run = || -> mlua::Result<Option<String>> {
             let guarded: Function = self.lua.load(CONFIG_PARSE).into_function()?;
             let (chunk, text) = sources::find("cmd_worker").unwrap_or_default();
-            // The line of nginx.conf that Kong's tracebacks name.
+            // The chunk's name has `NNN` in place of the line of nginx.conf that tracebacks name.
             let line = if self.host.conf.has_database() {
                 "154"
             } else {

@@ -1,4 +1,4 @@
-//! The state of a Kong node in one of its workers.
+//! The state of one nginx worker of the stand-in, kctl's imitation of Kong.
 //!
 //! As in Kong, a worker serves requests from two structures that it builds from the datastore: the
 //! router, and the *plugins iterator*, which says which plugins run for a request. Timers rebuild
@@ -25,6 +25,11 @@ use crate::kong::shm::SharedMemory;
 
 /// How far back Kong says that it polls after it has lost its position in the cluster events.
 const EVENT_LOOKBACK_SECS: f64 = 10.0;
+
+/// The lines of Kong's `init.lua` that log a failed build of the plugins iterator, and a plugin's
+/// failed `init_worker`.
+const ITERATOR_ERROR_LINE: u32 = 966;
+const INIT_WORKER_ERROR_LINE: u32 = 987;
 
 /// Whether the Admin API's plugin routes were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,10 +66,10 @@ pub struct Node {
     iterator_data: RefCell<Rc<Data>>,
     /// The newest version of the datastore that this worker knows.
     known_version: Cell<u64>,
-    /// Writes through this node that the worker has noticed.
-    local_writes: Cell<u64>,
+    /// How many of the writes through this node's own workers this worker has noticed.
+    seen_local_writes: Cell<u64>,
     /// Flushes of the shared memory that the worker has noticed.
-    flushes: Cell<u64>,
+    seen_flushes: Cell<u64>,
 }
 
 impl Node {
@@ -83,8 +88,8 @@ impl Node {
             router_data: RefCell::new(Rc::clone(&empty)),
             iterator_data: RefCell::new(empty),
             known_version: Cell::new(0),
-            local_writes: Cell::new(shared.config_version()),
-            flushes: Cell::new(shared.flushes()),
+            seen_local_writes: Cell::new(shared.config_version()),
+            seen_flushes: Cell::new(shared.flushes()),
         }
     }
 
@@ -121,10 +126,10 @@ impl Node {
                      iterator: {message}"
                 )
             };
-            return self.fail_init("966", error);
+            return self.fail_init(ITERATOR_ERROR_LINE, error);
         }
 
-        // With a database, the master has counted these builds.
+        // Readiness depends on the counts of builds. With a database, the master has set them.
         if !self.store().is_database() {
             self.shared.count_router_build();
             self.shared.count_iterator_build();
@@ -133,7 +138,8 @@ impl Node {
 
         match self.engine.init_worker() {
             Ok(None) => {}
-            Ok(Some(error)) => self.fail_init("987", error),
+            // A plugin has thrown.
+            Ok(Some(error)) => self.fail_init(INIT_WORKER_ERROR_LINE, error),
             Err(error) => {
                 log::write("error", &format!("init_worker_by_lua error: {error}"));
                 *self.init_error.borrow_mut() = Some(error.to_string());
@@ -142,7 +148,7 @@ impl Node {
     }
 
     /// Records a failed initialisation. `line` is the line of Kong's `init.lua` that logs it.
-    fn fail_init(&self, line: &str, error: String) {
+    fn fail_init(&self, line: u32, error: String) {
         log::write(
             "crit",
             &format!(
@@ -171,8 +177,9 @@ impl Node {
 
     /// Looks for writes of other nodes; they count after the propagation delay.
     pub async fn poll_cluster_events(&self, propagation: Duration) {
-        // Kong keeps its position in the events in shared memory, which every reload flushes.
-        let seen_flushes = self.flushes.replace(self.shared.flushes());
+        // Kong keeps its position in the events in shared memory, which every reload flushes. The
+        // stand-in needs no position, and only imitates Kong's log line about the loss.
+        let seen_flushes = self.seen_flushes.replace(self.shared.flushes());
         if seen_flushes != self.shared.flushes() {
             let now = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
@@ -196,11 +203,11 @@ impl Node {
         }
     }
 
-    /// Rebuilds router and iterator if they are older than the newest known version. A plugin row
-    /// without its plugin prevents any rebuild of the iterator; the stale one stays in service.
+    /// Rebuilds the router and the iterator if the datastore has changed. While an entity uses a
+    /// plugin that is not loaded, the iterator cannot be rebuilt, and the old one stays in service.
     pub fn rebuild_if_due(&self) {
         let writes = self.shared.config_version();
-        let has_local_writes = self.local_writes.replace(writes) != writes;
+        let has_local_writes = self.seen_local_writes.replace(writes) != writes;
         let is_behind = self.iterator_data.borrow().version < self.known_version.get()
             || self.router_data.borrow().version < self.known_version.get();
         if !has_local_writes && !is_behind {
@@ -266,13 +273,13 @@ impl Node {
         self.build_iterator(data);
         self.shared.count_router_build();
         self.shared.count_iterator_build();
-        self.local_writes.set(self.shared.config_version());
+        self.seen_local_writes.set(self.shared.config_version());
     }
 
     /// Catches up with a declarative configuration that another worker of the node took in.
     pub fn adopt_if_due(&self) {
         if !self.store().is_database()
-            && self.local_writes.get() != self.shared.config_version()
+            && self.seen_local_writes.get() != self.shared.config_version()
             && let Ok(data) = self.store().read()
         {
             self.adopt(&data);

@@ -1,5 +1,5 @@
-//! The part of nginx's shared memory from which Kong answers requests about its health and
-//! identity.
+//! The memory that the master and the workers of the stand-in (kctl's imitation of Kong) share. The
+//! Admin API and the Status API answer questions about health and pids from it.
 //!
 //! Kong keeps worker pids, build counters and the drain state in the `kong` dictionary. Every
 //! initialisation flushes it before anything can fail. So a refused reload makes a node "not

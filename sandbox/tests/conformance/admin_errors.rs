@@ -7,6 +7,8 @@ use serde_json::json;
 
 use crate::node::{GOLDEN_HANDLER, Node};
 
+/// Kong's error code for an entity that its schema rejects.
+const SCHEMA_VIOLATION: u64 = 2;
 /// Kong's error code for a write to a node without a database.
 const OPERATION_UNSUPPORTED: u64 = 12;
 
@@ -65,7 +67,7 @@ fn schema_violations_name_every_field() {
         let refused = node.post("/plugins", body);
         assert_eq!(refused.status, 400, "{body}");
         assert_eq!(refused.json()["message"], json!(message), "{body}");
-        assert_eq!(refused.json()["code"], json!(2));
+        assert_eq!(refused.json()["code"], json!(SCHEMA_VIOLATION));
         assert_eq!(refused.json()["name"], json!("schema violation"));
     }
 
@@ -171,7 +173,7 @@ fn plugins_that_are_not_enabled_are_unknown_to_every_verb() {
             format!("plugin '{name}' not enabled; add it to the 'plugins' configuration property");
         let expected = json!({
             "message": format!("schema violation (name: {message})"),
-            "code": 2,
+            "code": SCHEMA_VIOLATION,
             "name": "schema violation",
             "fields": {"name": message},
         });

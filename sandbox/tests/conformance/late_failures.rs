@@ -148,6 +148,7 @@ function H:body_filter() ngx.arg[1] = (ngx.arg[1] or ""):upper() end
 "#;
     add_plugin(&node, phases, &[]);
     node.configure_plugin(r#"{"name":"broken","config":{"value":"me"}}"#);
+    // The route answers "slow done", which `body_filter` turns into upper case.
     node.wait_until("the plugin acts", || node.proxy("/a").body == "SLOW DONE");
     assert_eq!(node.proxy("/a").headers["x-seen"], "nothing");
 
@@ -190,9 +191,10 @@ fn files_that_only_root_can_read_load_in_the_master_and_fail_in_workers() {
             .contains("module 'kong.plugins.broken.lazy' not found:")
     );
 
-    // Readable files take full effect only with a reload.
+    // Making the files readable is not enough. A worker loads the Admin API's routes only once, so
+    // the worker that answered 404 above keeps doing so until a reload.
     fs::set_permissions(&plugin, Permissions::from_mode(0o755)).unwrap();
-    // Each worker loads the routes with its first request, and any worker may answer.
+    // Any worker may answer, so ask until that one does.
     node.wait_until("the one that loaded them answers", || {
         node.get("/golden-hello").status == 404
     });

@@ -100,6 +100,7 @@ fn a_key_deleted_from_the_file_survives_a_reload_but_not_a_prepare() {
             Some("bundled,golden")
         );
 
+        // A variable of the reload command overrides the kept value.
         let old = node.workers();
         let output = node.kong_with_env(
             "reload -c <CONF> -p <PREFIX>",

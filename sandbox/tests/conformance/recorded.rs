@@ -37,6 +37,7 @@ impl Exchange {
 /// Reads the exchanges of a recording. Lines of other forms are comments.
 pub fn read(text: &str) -> Vec<Exchange> {
     let mut exchanges: Vec<Exchange> = Vec::new();
+    // Set by a status line, an empty line or a heading. A `>` line then begins a new request.
     let mut is_request_complete = false;
     for line in text.lines() {
         if let Some(request) = line.strip_prefix("> ") {
@@ -67,16 +68,19 @@ pub fn read(text: &str) -> Vec<Exchange> {
 struct IdMap(BTreeMap<String, String>);
 
 impl IdMap {
-    /// Pairs two ids. Returns `false` if the expected one is paired already.
+    /// Records that `expected` stands for `actual`. Returns `false` if `expected` was paired
+    /// before, which means that the two answers name different entities.
     fn pair(&mut self, expected: &str, actual: &str) -> bool {
-        let is_translated = self.0.values().any(|id| id == expected);
-        !is_translated
-            && self
-                .0
-                .insert(expected.to_owned(), actual.to_owned())
-                .is_none()
+        // Recorded answers are translated before the comparison. So an id that was paired in an
+        // earlier exchange arrives here as an id of the tested server.
+        if self.0.values().any(|id| id == expected) {
+            return false;
+        }
+        let earlier_partner = self.0.insert(expected.to_owned(), actual.to_owned());
+        earlier_partner.is_none()
     }
 
+    /// Replaces each recorded id in `text` with the tested server's.
     fn translate(&self, text: &str) -> String {
         self.0
             .iter()
@@ -98,7 +102,7 @@ pub fn compare(exchanges: &[Exchange], send: impl Fn(&Exchange) -> Answer) -> Ve
         let status = answer.status;
         let expected = parse(&ids.translate(&recorded.answer));
         let actual = parse(&answer.body);
-        if status != recorded.status || !is_same(&expected, &actual, &mut ids) {
+        if status != recorded.status || !match_values(&expected, &actual, &mut ids) {
             let Exchange {
                 method, path, body, ..
             } = &request;
@@ -124,6 +128,7 @@ fn is_id(text: &str) -> bool {
 /// The keys that are compared, sorted. In schemas, Kong adds `len_min = 1`, and `required` on the
 /// elements of a list, when it first uses a definition. So these can differ between runs.
 fn compared_keys(map: &Map<String, Value>) -> Vec<&str> {
+    // This shape is taken for the schema of a list's elements.
     let is_element = map.contains_key("one_of") && !map.contains_key("default");
     let is_compared = |key: &str| match key {
         "description" => false,
@@ -140,22 +145,22 @@ fn compared_keys(map: &Map<String, Value>) -> Vec<&str> {
     keys
 }
 
-/// Whether two answers say the same. Learns which ids stand for each other.
-fn is_same(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
+/// Whether two answers say the same. Where both have an id that is new, adds that pair to `ids`.
+fn match_values(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     match (expected, actual) {
         (Value::Object(expected), Value::Object(actual)) => {
             let keys = compared_keys(expected);
             keys == compared_keys(actual)
                 && keys
                     .into_iter()
-                    .all(|key| is_same_field(key, &expected[key], &actual[key], ids))
+                    .all(|key| match_field(key, &expected[key], &actual[key], ids))
         }
         (Value::Array(expected), Value::Array(actual)) => {
             expected.len() == actual.len()
                 && expected
                     .iter()
                     .zip(actual)
-                    .all(|(expected, actual)| is_same(expected, actual, ids))
+                    .all(|(expected, actual)| match_values(expected, actual, ids))
         }
         (Value::String(expected), Value::String(actual)) if is_id(expected) && is_id(actual) => {
             expected == actual || ids.pair(expected, actual)
@@ -164,15 +169,17 @@ fn is_same(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     }
 }
 
-fn is_same_field(key: &str, expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
+fn match_field(key: &str, expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     match key {
         "created_at" | "updated_at" => expected.is_number() == actual.is_number(),
-        "data" | "flattened_errors" if expected.is_array() => has_same_items(expected, actual, ids),
+        "data" | "flattened_errors" if expected.is_array() => {
+            match_in_any_order(expected, actual, ids)
+        }
         // The YAML of a declarative configuration.
         "config" if expected.is_string() => {
-            is_same(&parse_yaml(expected), &parse_yaml(actual), ids)
+            match_values(&parse_yaml(expected), &parse_yaml(actual), ids)
         }
-        _ => is_same(expected, actual, ids),
+        _ => match_values(expected, actual, ids),
     }
 }
 
@@ -181,7 +188,7 @@ fn parse_yaml(text: &Value) -> Value {
 }
 
 /// Compares lists in any order, because their order follows from random ids.
-fn has_same_items(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
+fn match_in_any_order(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     let (Value::Array(expected), Value::Array(actual)) = (expected, actual) else {
         return false;
     };
@@ -197,7 +204,7 @@ fn remove_match(expected: &Value, candidates: &mut Vec<&Value>, ids: &mut IdMap)
     for (index, candidate) in candidates.iter().enumerate() {
         // A comparison that fails must not leave pairs of ids behind.
         let mut trial_ids = ids.clone();
-        if is_same(expected, candidate, &mut trial_ids) {
+        if match_values(expected, candidate, &mut trial_ids) {
             *ids = trial_ids;
             candidates.remove(index);
             return true;

@@ -38,8 +38,9 @@ fn names_default_path(line: &str) -> bool {
         || line.contains("no file '/usr/local/share/lua/5.1")
 }
 
-/// The modules that a recording's head lists for the plugin `broken`.
-fn modules(recording: &str) -> Vec<(String, String)> {
+/// The name and the source of each module of the plugin `broken`. A recording lists them before its
+/// first `=== ` heading, each after a line `## PATH`.
+fn recorded_modules(recording: &str) -> Vec<(String, String)> {
     let head = recording.split("\n=== ").next().unwrap_or_default();
     head.split("## <LUA_PATH>/kong/plugins/broken/")
         .skip(1)
@@ -50,8 +51,8 @@ fn modules(recording: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// stderr of the recorded start with the broken list.
-fn recorded_start(recording: &str) -> Option<&str> {
+/// The stderr of the failed `kong start` in a recording; `None` if the recording has none.
+fn recorded_start_error(recording: &str) -> Option<&str> {
     let (_, rest) = recording.split_once("=== kong start from stopped\n")?;
     let (_, rest) = rest.split_once("[exit 1]")?;
     let (_, rest) = rest.split_once("--- stderr\n")?;
@@ -69,13 +70,13 @@ fn refused_starts_read_as_recorded() {
             continue;
         }
         let recording = std::fs::read_to_string(entry.path()).unwrap();
-        let Some(recorded) = recorded_start(&recording) else {
+        let Some(recorded) = recorded_start_error(&recording) else {
             continue;
         };
 
         // Start the stand-in with the same broken plugin.
         let node = Node::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
-        let modules = modules(&recording);
+        let modules = recorded_modules(&recording);
         let modules: Vec<(&str, &str)> = modules
             .iter()
             .map(|(name, text)| (name.as_str(), text.as_str()))
@@ -111,6 +112,7 @@ fn the_admin_api_answers_as_recorded() {
         let node = Node::new(&Datastore::Database(database.path()));
         node.start();
         let exchanges = read(&std::fs::read_to_string(recordings_dir().join(name)).unwrap());
+        // Fewer would mean that the recording was not parsed properly.
         assert!(exchanges.len() >= 8, "{name}");
         let differences = compare(&exchanges, |request| {
             node.send(&request.method, &request.path, &request.body)
@@ -205,5 +207,6 @@ fn the_debug_output_has_the_recorded_configuration() {
         );
         compared += 1;
     }
+    // Fewer would mean that the pattern misses the recorded lines.
     assert!(compared >= 100, "only {compared} settings");
 }

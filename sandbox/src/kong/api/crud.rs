@@ -17,25 +17,38 @@ use crate::kong::lua::{EntityInput, Refusal};
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
-/// The kind of entity that a path segment names, and the field by which others refer to one.
-fn kind_of(segment: &str) -> Option<(&'static str, &'static str)> {
-    Some(match segment {
+/// A kind of entity.
+#[derive(Clone, Copy)]
+struct Kind {
+    /// Its name in the datastore, such as `services`.
+    table: &'static str,
+    /// The field by which other entities refer to one, such as `service`.
+    reference_field: &'static str,
+}
+
+/// The kind of entity that a path segment names.
+fn kind_of(segment: &str) -> Option<Kind> {
+    let (table, reference_field) = match segment {
         "services" => ("services", "service"),
         "routes" => ("routes", "route"),
         "consumers" => ("consumers", "consumer"),
         "plugins" => ("plugins", "plugin"),
         "key-auth" | "key-auths" => ("keyauth_credentials", "credential"),
         _ => return None,
+    };
+    Some(Kind {
+        table,
+        reference_field,
     })
 }
 
 /// Like [`kind_of`], but API keys exist only while the plugin `key-auth` is loaded.
-fn available_kind(node: &Node, segment: &str) -> Option<(&'static str, &'static str)> {
-    let (kind, field) = kind_of(segment)?;
-    if kind == "keyauth_credentials" && !node.engine.host().conf.has_plugin("key-auth") {
+fn available_kind(node: &Node, segment: &str) -> Option<Kind> {
+    let kind = kind_of(segment)?;
+    if kind.table == "keyauth_credentials" && !node.engine.host().conf.has_plugin("key-auth") {
         return None;
     }
-    Some((kind, field))
+    Some(kind)
 }
 
 fn can_nest(parent_kind: &str, child_kind: &str) -> bool {
@@ -52,7 +65,7 @@ struct Target<'a> {
     node: &'a Node,
     request: &'a Incoming,
     kind: &'static str,
-    /// Field and id of the parent.
+    /// The field that refers to the parent, and the parent's id: `("service", ID)`.
     parent: Option<(&'static str, String)>,
     /// Path of the collection, for the link to its next page.
     path: String,
@@ -61,11 +74,11 @@ struct Target<'a> {
 /// Serves a path; `None` when it names no collection of Kong's.
 pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
     let (collection, rest) = segments.split_first()?;
-    let (kind, parent_field) = available_kind(node, collection)?;
+    let kind = available_kind(node, collection)?;
     let target = Target {
         node,
         request,
-        kind,
+        kind: kind.table,
         parent: None,
         path: format!("/{collection}"),
     };
@@ -73,17 +86,18 @@ pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<
         [] => target.serve_collection(),
         [key] => target.serve_entity(key),
         [key, field @ ("service" | "route" | "consumer")] => {
-            serve_foreign_key(node, request, kind, key, field)
+            serve_foreign_key(node, request, kind.table, key, field)
         }
+        // Such as `/services/{key}/plugins`, perhaps followed by the key of one plugin.
         [key, child] | [key, child, _] => {
-            let (child_kind, _) = available_kind(node, child)?;
-            if !can_nest(kind, child_kind) {
+            let child_kind = available_kind(node, child)?;
+            if !can_nest(kind.table, child_kind.table) {
                 return None;
             }
-            find_id(node, kind, key).and_then(|parent_id| {
+            find_id(node, kind.table, key).and_then(|parent_id| {
                 let children = Target {
-                    kind: child_kind,
-                    parent: Some((parent_field, parent_id)),
+                    kind: child_kind.table,
+                    parent: Some((kind.reference_field, parent_id)),
                     path: format!("/{collection}/{key}/{child}"),
                     ..target
                 };
@@ -134,14 +148,14 @@ fn serve_foreign_key(
     let id = entity[field]["id"]
         .as_str()
         .ok_or_else(ApiError::not_found)?;
-    let (kind, _) = kind_of(&format!("{field}s")).ok_or_else(ApiError::not_found)?;
+    let referenced_kind = kind_of(&format!("{field}s")).ok_or_else(ApiError::not_found)?;
     if request.parts.method == Method::DELETE {
         return Err(ApiError::method_not_allowed());
     }
     Target {
         node,
         request,
-        kind,
+        kind: referenced_kind.table,
         parent: None,
         path: String::new(),
     }
@@ -165,7 +179,7 @@ impl Target<'_> {
                 let stored = self
                     .find_in_scope(&data, &key)
                     .ok_or_else(ApiError::not_found)?;
-                Ok((200, self.present(stored.clone())?))
+                Ok((200, self.apply_current_schema(stored.clone())?))
             }
             Method::PATCH => self.update(&key),
             Method::PUT => self.upsert(&key),
@@ -185,15 +199,15 @@ impl Target<'_> {
     }
 
     /// Converts stored entities to the shape of the schemas that are loaded now.
-    fn present_all(&self, stored: Vec<Value>) -> Result<Vec<Value>, ApiError> {
+    fn apply_current_schemas(&self, stored: Vec<Value>) -> Result<Vec<Value>, ApiError> {
         self.node
             .engine
             .read(self.kind, stored)
             .map_err(|error| to_api_error(Refusal::Thrown(error.to_string())))
     }
 
-    fn present(&self, stored: Value) -> Result<Value, ApiError> {
-        self.present_all(vec![stored])?
+    fn apply_current_schema(&self, stored: Value) -> Result<Value, ApiError> {
+        self.apply_current_schemas(vec![stored])?
             .pop()
             .ok_or_else(ApiError::not_found)
     }
@@ -215,7 +229,7 @@ impl Target<'_> {
             .as_ref()
             .map(|(field, id)| (*field, id.as_str()));
         let mut page = read(self.node)?.page(self.kind, scope, &query)?;
-        page.data = self.present_all(page.data)?;
+        page.data = self.apply_current_schemas(page.data)?;
         // Below a parent, Kong's link to the next page loses the query.
         let next_query = self.parent.is_none().then_some(&query);
         Ok((200, page.answer(&self.path, next_query)))
@@ -244,17 +258,13 @@ impl Target<'_> {
     }
 
     /// Refuses the write on a node without a database, which Kong does after it has validated the
-    /// entity. `key` is empty if the path names no entity.
-    fn ensure_writable(&self, verb: &str, key: &str) -> Result<(), ApiError> {
+    /// entity. `key` is that of the path, if it names an entity.
+    fn ensure_writable(&self, verb: &str, key: Option<&str>) -> Result<(), ApiError> {
         if self.node.store().is_writable() {
             return Ok(());
         }
-        let by = if key.is_empty() {
-            None
-        } else {
-            self.name_field_for(key)
-        };
-        Err(ApiError::no_database(verb, self.kind, by))
+        let named_by = key.and_then(|key| self.name_field_for(key));
+        Err(ApiError::no_database(verb, self.kind, named_by))
     }
 
     fn create(&self) -> Answer {
@@ -269,9 +279,9 @@ impl Target<'_> {
             .engine
             .insert(self.kind, &input)
             .map_err(to_api_error)?;
-        self.ensure_writable("create", "")?;
+        self.ensure_writable("create", None)?;
         let entity = self.commit(|data| data.create(self.kind, entity))?;
-        Ok((201, self.present(entity)?))
+        Ok((201, self.apply_current_schema(entity)?))
     }
 
     /// `PATCH`: merges the body into an existing entity.
@@ -279,14 +289,14 @@ impl Target<'_> {
         let patch = self.decode_body()?;
         let entity = self.commit(|data| {
             let Some(stored) = self.find_in_scope(data, key) else {
-                // Where Kong looks the entity up first, it answers a plain 404. It does so below a
-                // parent, and for a plugin unless the body names that plugin.
+                // Kong has two kinds of 404. The plain one comes from a lookup before the update,
+                // which Kong makes below a parent, and for a plugin whose name is not in the body.
                 let is_looked_up = self.parent.is_some()
                     || (self.kind == "plugins" && patch.value["name"].is_null());
                 return Err(if is_looked_up {
                     ApiError::not_found()
                 } else {
-                    self.missing(key)
+                    self.missing_entity_error(key)
                 });
             };
 
@@ -300,17 +310,17 @@ impl Target<'_> {
                 .engine
                 .update(self.kind, stored, &input)
                 .map_err(to_api_error)?;
-            self.ensure_writable("update", key)?;
+            self.ensure_writable("update", Some(key))?;
 
             // A patch cannot change the id.
             if input.by_name {
                 merged["id"] = stored["id"].clone();
             } else if merged["id"] != stored["id"] {
-                return Err(self.missing(key));
+                return Err(self.missing_entity_error(key));
             }
             data.put(self.kind, merged)
         })?;
-        Ok((200, self.present(entity)?))
+        Ok((200, self.apply_current_schema(entity)?))
     }
 
     /// The field that holds `key` if the key is a name. `None` if it is an id.
@@ -322,7 +332,7 @@ impl Target<'_> {
         }
     }
 
-    fn missing(&self, key: &str) -> ApiError {
+    fn missing_entity_error(&self, key: &str) -> ApiError {
         ApiError::missing(self.name_field_for(key), key)
     }
 
@@ -351,7 +361,7 @@ impl Target<'_> {
                 .engine
                 .upsert(self.kind, &input)
                 .map_err(to_api_error)?;
-            self.ensure_writable("create or update", key)?;
+            self.ensure_writable("create or update", Some(key))?;
 
             // A new name must not come with the id of another entity.
             if input.by_name && !exists && data.has(self.kind, &entity["id"]) {
@@ -362,23 +372,22 @@ impl Target<'_> {
             }
             data.put(self.kind, entity)
         })?;
-        Ok((200, self.present(entity)?))
+        Ok((200, self.apply_current_schema(entity)?))
     }
 
     fn delete(&self, key: &str) -> Answer {
-        let Some(id) = self
-            .find_in_scope(&*read(self.node)?, key)
-            .map(|entity| entity["id"].clone())
-        else {
-            // Below a parent, Kong looks for the entity first.
+        let snapshot = read(self.node)?;
+        let Some(stored) = self.find_in_scope(&snapshot, key) else {
+            // Deleting a missing entity succeeds, except below a parent.
             return if self.parent.is_some() {
                 Err(ApiError::not_found())
             } else {
                 Ok((204, Value::Null))
             };
         };
-        self.ensure_writable("remove", key)?;
-        self.commit(|data| data.delete(self.kind, id.as_str().unwrap_or_default()))?;
+        self.ensure_writable("remove", Some(key))?;
+        let id = stored["id"].as_str().unwrap_or_default();
+        self.commit(|data| data.delete(self.kind, id))?;
         Ok((204, Value::Null))
     }
 

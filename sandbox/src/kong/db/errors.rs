@@ -57,6 +57,30 @@ impl ApiError {
         Self::coded(400, 13, "foreign keys unresolved", message).with_fields(fields)
     }
 
+    /// 400 for a reference to a missing entity, or the deletion of a referenced one.
+    pub fn foreign_key_violation(message: String) -> Self {
+        Self::coded(400, 4, "foreign key violation", message)
+    }
+
+    /// 409 for `fields` whose values another entity has already.
+    pub fn unique_violation(fields: Value) -> Self {
+        let message = format!(
+            "UNIQUE violation detected on '{}'",
+            lua_text::one_line(&fields)
+        );
+        Self::coded(409, 5, "unique constraint violation", message).with_fields(fields)
+    }
+
+    /// 400 for the `offset` of a list request.
+    pub fn invalid_offset(message: String) -> Self {
+        Self::coded(400, 7, "invalid offset", message)
+    }
+
+    /// 400 for the `size` of a list request.
+    pub fn invalid_size(message: &str) -> Self {
+        Self::coded(400, 9, "invalid size", message.to_owned())
+    }
+
     /// An error of Kong's datastore layer. `code` and `name` are Kong's identifiers for its type.
     pub fn coded(status: u16, code: u8, name: &str, message: String) -> Self {
         Self {
@@ -101,6 +125,21 @@ impl ApiError {
         );
         error.body["options"] = json!({"tags": why});
         error
+    }
+
+    /// 400 for an id that is taken. `field` is the one by which the request names the entity.
+    pub fn duplicate_key(field: &str, key: &str) -> Self {
+        let fields = json!({field: key});
+        let message = format!(
+            "primary key violation on key '{}'",
+            lua_text::one_line(&fields)
+        );
+        Self::coded(400, 3, "primary key violation", message).with_fields(fields)
+    }
+
+    /// 400 for a declarative configuration.
+    pub fn invalid_declarative(message: String, fields: Value) -> Self {
+        Self::coded(400, 14, "invalid declarative configuration", message).with_fields(fields)
     }
 }
 
@@ -162,22 +201,5 @@ fn sorted_entries(errors: &Value) -> Vec<(String, &Value)> {
                 .collect()
         }
         _ => Vec::new(),
-    }
-}
-
-impl ApiError {
-    /// 400 for an id that is taken. `field` is the one by which the request names the entity.
-    pub fn duplicate_key(field: &str, key: &str) -> Self {
-        let fields = json!({field: key});
-        let message = format!(
-            "primary key violation on key '{}'",
-            lua_text::one_line(&fields)
-        );
-        Self::coded(400, 3, "primary key violation", message).with_fields(fields)
-    }
-
-    /// 400 for a declarative configuration.
-    pub fn invalid_declarative(message: String, fields: Value) -> Self {
-        Self::coded(400, 14, "invalid declarative configuration", message).with_fields(fields)
     }
 }

@@ -7,49 +7,64 @@ const KEYWORDS: [&str; 21] = [
     "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
 ];
 
+/// An entry of a Lua table.
+struct Entry<'a> {
+    /// The key in Lua's syntax; `None` for an item of a list that needs none.
+    key: Option<String>,
+    value: &'a Value,
+}
+
+#[derive(Clone, Copy)]
+enum Layout {
+    OneLine,
+    Indented,
+}
+
 /// A value on one line.
 pub fn one_line(value: &Value) -> String {
     let mut lines = Vec::new();
-    write(value, "", "", &mut lines);
+    write(value, "", Layout::OneLine, &mut lines);
     lines.concat().trim_end_matches(',').to_owned()
 }
 
 /// A value with one entry a line.
 pub fn multi_line(value: &Value) -> String {
     let mut lines = Vec::new();
-    write(value, "", "  ", &mut lines);
+    write(value, "", Layout::Indented, &mut lines);
     lines.join("\n").trim_end_matches(',').to_owned()
 }
 
 /// The fields of an object in the order of their keys, each with its key in Lua's syntax.
-fn object_entries(fields: &Map<String, Value>) -> Vec<(String, &Value)> {
+fn object_entries(fields: &Map<String, Value>) -> Vec<Entry<'_>> {
     let mut fields: Vec<_> = fields.iter().collect();
     fields.sort_by_key(|(key, _)| *key);
     fields
         .into_iter()
-        .map(|(key, item)| (key_text(key), item))
+        .map(|(key, value)| Entry {
+            key: Some(key_text(key)),
+            value,
+        })
         .collect()
 }
 
 /// The items of a list, without the nulls that stand for valid positions in a list of errors.
-/// Items after such a gap need their position as a key; the others get an empty key.
-fn list_entries(items: &[Value]) -> Vec<(String, &Value)> {
+/// Items after such a gap need their position as a key.
+fn list_entries(items: &[Value]) -> Vec<Entry<'_>> {
     let mut entries = Vec::new();
     let mut has_gap = false;
     for (index, item) in items.iter().enumerate() {
         if item.is_null() {
             has_gap = true;
-        } else if has_gap {
-            entries.push((format!("[{}]", index + 1), item));
         } else {
-            entries.push((String::new(), item));
+            let key = has_gap.then(|| format!("[{}]", index + 1));
+            entries.push(Entry { key, value: item });
         }
     }
     entries
 }
 
-/// Appends the lines of a value, with a trailing comma. Each level is indented by `step` more.
-fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
+/// Appends the lines of a value, with a trailing comma. `indent` is that of its closing brace.
+fn write(value: &Value, indent: &str, layout: Layout, lines: &mut Vec<String>) {
     let entries = match value {
         Value::Object(fields) => object_entries(fields),
         Value::Array(items) => list_entries(items),
@@ -58,16 +73,17 @@ fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
     };
 
     lines.push("{".to_owned());
-    let inner_indent = format!("{indent}{step}");
-    let equals = if step.is_empty() { "=" } else { " = " };
-    for (key, item) in entries {
+    let (inner_indent, equals) = match layout {
+        Layout::OneLine => (String::new(), "="),
+        Layout::Indented => (format!("{indent}  "), " = "),
+    };
+    for entry in entries {
         // Write the item first, and then put its key in front of its first line.
         let first_line = lines.len();
-        write(item, &inner_indent, step, lines);
-        let label = if key.is_empty() {
-            String::new()
-        } else {
-            format!("{key}{equals}")
+        write(entry.value, &inner_indent, layout, lines);
+        let label = match entry.key {
+            Some(key) => format!("{key}{equals}"),
+            None => String::new(),
         };
         lines[first_line].insert_str(0, &format!("{inner_indent}{label}"));
     }

@@ -49,6 +49,7 @@ impl State {
             let Some(list) = find_module(&path, &namespace) else {
                 continue;
             };
+            // The module `<namespace>` returns the names, and `<namespace>.<name>` one migration.
             for name in load::<Vec<String>>(&lua, &list)? {
                 if contains(&data.migrations.executed, &plugin, &name) {
                     add(&mut state.executed, &plugin, &name);
@@ -65,7 +66,8 @@ impl State {
         Ok(state)
     }
 
-    /// Runs the new migrations. Returns the names of those that wait for their second part.
+    /// Marks each new migration as executed, or as pending if it has a teardown. Returns the
+    /// pending ones.
     pub fn up(&self, data: &mut Data) -> Names {
         for (plugin, names) in &self.new {
             for name in names {

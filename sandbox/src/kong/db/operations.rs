@@ -148,12 +148,13 @@ impl Data {
 
     /// Deletes an entity and those that depend on it. Fails for a service that has routes.
     pub fn delete(&mut self, kind: &str, id: &str) -> Result<(), ApiError> {
+        // Other entities refer to one of the `services` by their field `service`, and so on.
         let field = kind.trim_end_matches('s');
         let is_dependent = |entity: &Value| entity[field]["id"].as_str() == Some(id);
         if kind == "services" && self.all("routes").any(is_dependent) {
             let message =
                 "an existing 'routes' entity references this 'services' entity".to_owned();
-            let error = ApiError::coded(400, 4, "foreign key violation", message);
+            let error = ApiError::foreign_key_violation(message);
             return Err(error.with_fields(json!({"@referenced_by": "routes"})));
         }
         for dependent in ["plugins", "keyauth_credentials"] {
@@ -178,7 +179,7 @@ impl Data {
         let text = lua_text::one_line(reference);
         let message =
             format!("the foreign key '{text}' does not reference an existing '{kind}' entity.");
-        let error = ApiError::coded(400, 4, "foreign key violation", message);
+        let error = ApiError::foreign_key_violation(message);
         Err(error.with_fields(json!({field: reference})))
     }
 
@@ -207,15 +208,7 @@ impl Data {
                     .iter()
                     .map(|field| ((*field).to_owned(), entity[*field].clone()))
                     .collect();
-                let fields = Value::Object(fields);
-                let message = format!(
-                    "UNIQUE violation detected on '{}'",
-                    lua_text::one_line(&fields)
-                );
-                return Err(
-                    ApiError::coded(409, 5, "unique constraint violation", message)
-                        .with_fields(fields),
-                );
+                return Err(ApiError::unique_violation(Value::Object(fields)));
             }
         }
         Ok(())
@@ -225,7 +218,7 @@ impl Data {
 impl Store {
     /// Whether the Admin API may write here.
     pub fn is_writable(&self) -> bool {
-        self.shared
+        self.is_database()
     }
 }
 
@@ -281,10 +274,13 @@ fn id_of(entity: &Value) -> &str {
 }
 
 fn parse_page_size(text: &str) -> Result<usize, ApiError> {
-    let invalid = |message: &str| ApiError::coded(400, 9, "invalid size", message.to_owned());
-    let size: f64 = text.parse().map_err(|_| invalid("size must be a number"))?;
+    let size: f64 = text
+        .parse()
+        .map_err(|_| ApiError::invalid_size("size must be a number"))?;
     if size.fract() != 0.0 || !(1.0..=MAX_PAGE_SIZE).contains(&size) {
-        return Err(invalid("size must be an integer between 1 and 1000"));
+        return Err(ApiError::invalid_size(
+            "size must be an integer between 1 and 1000",
+        ));
     }
     // The checks above make the conversion exact.
     Ok(size as usize)
@@ -307,7 +303,7 @@ fn encode_offset(kind: &str, last_id: &str, is_dbless: bool) -> String {
 fn decode_offset(text: &str, is_dbless: bool) -> Result<String, ApiError> {
     id_in_offset(text, is_dbless).ok_or_else(|| {
         let message = format!("'{text}' is not a valid offset: bad base64 encoding");
-        ApiError::coded(400, 7, "invalid offset", message)
+        ApiError::invalid_offset(message)
     })
 }
 

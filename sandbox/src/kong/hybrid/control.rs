@@ -144,40 +144,45 @@ pub fn data_planes(node: &Rc<Node>, query: &PageQuery) -> Result<(u16, Value), A
 /// The configuration for data planes: without disabled entities and those that depend on a disabled
 /// service.
 fn export(data: &Data) -> Value {
-    let is_disabled = |row: &Value| row["enabled"] == false;
-    let disabled_services: Vec<&Value> = data
-        .all("services")
-        .filter(|row| is_disabled(row))
-        .map(|row| &row["id"])
-        .collect();
-    let disabled_routes: Vec<&Value> = data
-        .all("routes")
-        .filter(|row| disabled_services.contains(&&row["service"]["id"]))
-        .map(|row| &row["id"])
-        .collect();
-    let is_exported = |kind: &str, row: &&Value| match kind {
-        "services" => !is_disabled(row),
-        "routes" => !disabled_routes.contains(&&row["id"]),
-        "plugins" => {
-            !is_disabled(row)
-                && !disabled_services.contains(&&row["service"]["id"])
-                && !disabled_routes.contains(&&row["route"]["id"])
-        }
-        _ => true,
-    };
-
     let mut root = Map::new();
     root.insert("_format_version".to_owned(), json!("3.0"));
     for kind in KINDS {
         root.insert(
             kind.to_owned(),
             data.all(kind)
-                .filter(|row| is_exported(kind, row))
+                .filter(|row| is_exported(data, kind, row))
                 .cloned()
                 .collect(),
         );
     }
     Value::Object(root)
+}
+
+fn is_exported(data: &Data, kind: &str, row: &Value) -> bool {
+    match kind {
+        "services" => !is_disabled(row),
+        "routes" => !has_disabled_service(data, row),
+        "plugins" => {
+            let route = find_referenced(data, "routes", &row["route"]);
+            let has_disabled_route = route.is_some_and(|route| has_disabled_service(data, route));
+            !is_disabled(row) && !has_disabled_service(data, row) && !has_disabled_route
+        }
+        _ => true,
+    }
+}
+
+fn is_disabled(row: &Value) -> bool {
+    row["enabled"] == false
+}
+
+fn has_disabled_service(data: &Data, row: &Value) -> bool {
+    find_referenced(data, "services", &row["service"]).is_some_and(is_disabled)
+}
+
+/// The entity that a reference of the form `{"id": …}` names.
+fn find_referenced<'a>(data: &'a Data, kind: &str, reference: &Value) -> Option<&'a Value> {
+    let id = reference["id"].as_str()?;
+    data.entities.get(kind)?.get(id)
 }
 
 /// Checks that the data plane has each configured plugin, in the same major version and no newer

@@ -35,6 +35,7 @@ struct Child {
 struct Master<'a> {
     prefix: &'a Path,
     title: Option<raw::Title>,
+    /// The loaded configuration with its Lua VM and sockets, from which workers are forked.
     cycle: Cycle,
     shared: SharedMemory,
     node_id: &'a str,
@@ -139,7 +140,7 @@ impl Master<'_> {
                     "notice",
                     &format!("signal 17 (SIGCHLD) received from {sender}"),
                 );
-                self.reap();
+                self.reap_and_respawn();
             }
             _ => {}
         }
@@ -262,7 +263,8 @@ impl Master<'_> {
         }
     }
 
-    fn reap(&mut self) {
+    /// Logs each worker that has exited, and replaces it if it belongs to the current set.
+    fn reap_and_respawn(&mut self) {
         while let Ok(Some((pid, status))) = waitpid(None, WaitOptions::NOHANG) {
             let pid = pid.as_raw_nonzero().get();
             if let Some(signal) = status.terminating_signal() {

@@ -107,7 +107,8 @@ fn client() -> reqwest::Client {
     })
 }
 
-/// Sends the request and returns the upstream's response with a streaming body.
+/// Sends the request and returns the upstream's response with a streaming body. If the upstream
+/// switches protocols, also returns the tunnel.
 pub async fn send(
     incoming: Incoming,
     route_match: &RouteMatch,
@@ -118,6 +119,7 @@ pub async fn send(
         return Err(NO_SERVICE);
     }
 
+    // Plugins may have replaced any part of the request.
     let overrides = request.overrides();
     let override_or =
         |name: &str, fallback: String| overrides.values.get(name).cloned().unwrap_or(fallback);
@@ -263,43 +265,23 @@ fn upstream_headers(
     for name in HOP_BY_HOP {
         headers.remove(name);
     }
-    let authority = headers.remove(header::HOST);
+    let client_host = headers.remove(header::HOST);
     headers.remove(header::CONTENT_LENGTH);
 
-    let forwarded = [
-        ("x-forwarded-for", incoming.peer.ip().to_string()),
-        ("x-real-ip", incoming.peer.ip().to_string()),
-        ("x-forwarded-proto", incoming.scheme.to_owned()),
-        (
-            "x-forwarded-host",
-            authority
-                .as_ref()
-                .and_then(|a| a.to_str().ok())
-                .unwrap_or_default()
-                .to_owned(),
-        ),
-        ("x-forwarded-port", incoming.local.port().to_string()),
-        ("x-forwarded-path", incoming.parts.uri.path().to_owned()),
-        ("x-kong-request-id", request.id()),
-    ];
-    for (name, value) in forwarded {
-        if let Ok(value) = HeaderValue::from_str(&value) {
-            headers.insert(HeaderName::from_static(name), value);
-        }
-    }
+    add_forwarding_headers(&mut headers, incoming, client_host.as_ref(), request);
 
-    let target = if port == "80" {
+    // `Host` names the service, unless the route preserves the client's value.
+    let service_host = if port == "80" {
         host.to_owned()
     } else {
         format!("{host}:{port}")
     };
-    let authority = if route_match.route["preserve_host"] == true {
-        authority
-    } else {
-        None
-    };
-    if let Some(authority) = authority.or_else(|| HeaderValue::from_str(&target).ok()) {
-        headers.insert(header::HOST, authority);
+    if route_match.route["preserve_host"] == true
+        && let Some(client_host) = client_host
+    {
+        headers.insert(header::HOST, client_host);
+    } else if let Ok(service_host) = HeaderValue::from_str(&service_host) {
+        headers.insert(header::HOST, service_host);
     }
     if let Some(upgrade) = incoming.parts.headers.get(header::UPGRADE) {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -319,6 +301,32 @@ fn upstream_headers(
         }
     }
     headers
+}
+
+/// Adds the headers with which Kong tells the upstream about the original request.
+fn add_forwarding_headers(
+    headers: &mut HeaderMap,
+    incoming: &Incoming,
+    client_host: Option<&HeaderValue>,
+    request: &LuaRequest,
+) {
+    let client_host = client_host
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
+    let forwarded = [
+        ("x-forwarded-for", incoming.peer.ip().to_string()),
+        ("x-real-ip", incoming.peer.ip().to_string()),
+        ("x-forwarded-proto", incoming.scheme.to_owned()),
+        ("x-forwarded-host", client_host.to_owned()),
+        ("x-forwarded-port", incoming.local.port().to_string()),
+        ("x-forwarded-path", incoming.parts.uri.path().to_owned()),
+        ("x-kong-request-id", request.id()),
+    ];
+    for (name, value) in forwarded {
+        if let Ok(value) = HeaderValue::from_str(&value) {
+            headers.insert(HeaderName::from_static(name), value);
+        }
+    }
 }
 
 /// Answers a request to [`DELAY_HOST`].

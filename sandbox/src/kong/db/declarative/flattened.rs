@@ -3,6 +3,10 @@
 //! Validation errors are nested like the file. This turns them into one list, with a row for each
 //! invalid entity: its type, name, id, content and errors. The loops run backwards to produce
 //! Kong's order.
+//!
+//! The functions walk the file and its errors side by side, and take both apart: an entity that is
+//! nested in another one is removed from it and gets a row of its own. For example,
+//! `{"services": [null, {"host": "required field missing"}]}` gives one row for the second service.
 
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
@@ -31,7 +35,7 @@ pub fn take(document: &mut Value, errors: &mut Value) -> Value {
         // Errors that are keyed by an entity's name instead of its position get lost, as in Kong.
         if let Value::Array(list) = list {
             for (at, error) in list.into_iter().enumerate().rev() {
-                add_entity(kind, &mut document[kind][at], error, &mut rows);
+                move_entity_to_rows(kind, &mut document[kind][at], error, &mut rows);
             }
         }
     }
@@ -45,7 +49,7 @@ pub fn take(document: &mut Value, errors: &mut Value) -> Value {
 }
 
 /// Adds the row of an entity, after the rows of the entities that it contains.
-fn add_entity(kind: &str, entity: &mut Value, error: Value, rows: &mut Vec<Value>) {
+fn move_entity_to_rows(kind: &str, entity: &mut Value, error: Value, rows: &mut Vec<Value>) {
     let mut error = match error {
         Value::Object(fields) => fields,
         Value::String(text) => Map::from_iter([(ENTITY_ERRORS.to_owned(), json!(text))]),
@@ -54,15 +58,16 @@ fn add_entity(kind: &str, entity: &mut Value, error: Value, rows: &mut Vec<Value
     let Some(fields) = entity.as_object_mut() else {
         return;
     };
-    add_inline_references(fields, &mut error, rows);
-    add_nested_entities(kind, fields, &mut error, rows);
+    move_inline_references_to_rows(fields, &mut error, rows);
+    move_nested_entities_to_rows(kind, fields, &mut error, rows);
     if !error.is_empty() {
         rows.push(build_row(kind, entity.take(), error));
     }
 }
 
-/// Adds the rows of entities that are written out in a reference, and leaves only their ids there.
-fn add_inline_references(
+/// Handles references that contain a whole entity, such as `service: {id: …, host: …}`. Adds that
+/// entity's row if it is invalid. Reduces the reference to its id, or removes it if it has none.
+fn move_inline_references_to_rows(
     fields: &mut Map<String, Value>,
     error: &mut Map<String, Value>,
     rows: &mut Vec<Value>,
@@ -77,7 +82,7 @@ fn add_inline_references(
         } else {
             fields.remove(name);
         }
-        add_entity(
+        move_entity_to_rows(
             &format!("{name}s"),
             &mut target,
             error.remove(name).unwrap_or_default(),
@@ -87,7 +92,7 @@ fn add_inline_references(
 }
 
 /// Removes the nested lists from an entity, and adds the rows of their invalid items.
-fn add_nested_entities(
+fn move_nested_entities_to_rows(
     kind: &str,
     fields: &mut Map<String, Value>,
     error: &mut Map<String, Value>,
@@ -107,7 +112,7 @@ fn add_nested_entities(
             if let (Value::Object(item), Some(id)) = (&mut item, &parent_id) {
                 item.entry(singular(kind)).or_insert(json!({"id": id}));
             }
-            add_entity(list, &mut item, error, rows);
+            move_entity_to_rows(list, &mut item, error, rows);
         }
     }
 }

@@ -56,12 +56,14 @@ impl Tree {
 
         for entry in &mut self.entries {
             for Reference { field, raw, id } in &mut entry.references {
-                let key = raw.as_str().or_else(|| raw["id"].as_str());
-                let target = key.and_then(|key| ids_by_key.get(&(*field, key.to_owned())));
-                // A string may be a name, but an object refers by id only.
-                *id = target
-                    .filter(|target| raw.is_string() || raw["id"] == **target)
-                    .cloned();
+                *id = match raw.as_str() {
+                    Some(name_or_id) => ids_by_key.get(&(*field, name_or_id.to_owned())).cloned(),
+                    // An object such as `{id: …}` must have the id itself. A name does not count.
+                    None => raw["id"].as_str().and_then(|given_id| {
+                        let target_id = ids_by_key.get(&(*field, given_id.to_owned()))?;
+                        (target_id == given_id).then(|| target_id.clone())
+                    }),
+                };
             }
         }
     }
@@ -96,9 +98,10 @@ impl Tree {
     pub fn complete(
         &mut self,
         has_root_errors: bool,
-        complete: &mut CompleteEntityFn<'_>,
+        apply_schema: &mut CompleteEntityFn<'_>,
     ) -> Result<Map<String, Value>, String> {
-        let mut first_pass_errors = self.validate(Entry::unresolved_form, complete)?;
+        let mut first_pass_errors =
+            self.validate_and_store(Entry::unresolved_form, apply_schema)?;
         self.forbid_nested_references(&mut first_pass_errors);
         let needs_second_pass = has_root_errors
             || self.has_non_string_reference()
@@ -107,7 +110,7 @@ impl Tree {
             return Ok(Map::new());
         }
 
-        let mut errors = self.validate(Entry::resolved_form, complete)?;
+        let mut errors = self.validate_and_store(Entry::resolved_form, apply_schema)?;
         if has_root_errors || !error_tree::is_empty(&errors) {
             // Of the first pass, Kong reports only the forbidden references.
             let forbidden = error_tree::keep_only(&first_pass_errors, FORBIDDEN_REFERENCE);
@@ -138,20 +141,21 @@ impl Tree {
             .any(|reference| !reference.raw.is_string())
     }
 
-    /// Makes one pass: validates the given form of every entity, and returns the errors.
-    fn validate(
+    /// Makes one pass over the given form of every entity. Stores each valid entity with its
+    /// defaults, and returns the errors of the others.
+    fn validate_and_store(
         &mut self,
         form: fn(&Entry) -> Value,
-        complete: &mut CompleteEntityFn<'_>,
+        apply_schema: &mut CompleteEntityFn<'_>,
     ) -> Result<Value, String> {
         let mut errors = Value::Object(Map::new());
         for entry in &mut self.entries {
-            match complete(entry.kind, &form(entry)) {
+            match apply_schema(entry.kind, &form(entry)) {
                 Ok(entity) => entry.accept(entity),
                 Err(EntityError::Fields(field_errors)) => {
                     error_tree::insert(&mut errors, &entry.path, field_errors)
                 }
-                // In a nested entity, Kong loses the error and the entity.
+                // If the schema of a nested entity throws, Kong silently drops that entity.
                 Err(EntityError::Thrown(_)) if entry.parent.is_some() => entry.is_dropped = true,
                 Err(EntityError::Thrown(error)) => return Err(error),
             }
@@ -179,10 +183,10 @@ impl Tree {
                         "uniqueness violation: '{kind}' entity with {label} set to '{value}' \
                          already declared"
                     );
-                    // Kong reports a duplicate name under the entity's own list, but a duplicate id
-                    // under the list of its parent.
-                    let depth = if label == PRIMARY_KEY { 2 } else { 1 };
-                    let path = &entry.path[entry.path.len().saturating_sub(depth)..];
+                    // Kong reports only the end of the path: for a duplicate name the entity's
+                    // own position, and for a duplicate id that of its parent too.
+                    let kept_steps = if label == PRIMARY_KEY { 2 } else { 1 };
+                    let path = &entry.path[entry.path.len().saturating_sub(kept_steps)..];
                     error_tree::insert(errors, path, json!(error));
                     break;
                 }

@@ -116,15 +116,17 @@ pub fn compare(input: &Input) -> Comparison {
     let mut result = Comparison::default();
     let entries = matching::resolve_entries(input, &objects, &mut result.problems);
     let matches = matching::match_entities(input, &live, entries, &mut result.problems);
-    let matches = matching::check_instance_names(&live, matches, &mut result.problems);
+    let matches = matching::reject_taken_instance_names(&live, matches, &mut result.problems);
 
     let builder = change::ChangeBuilder::new(input, &objects);
     for pair in &matches.all {
         match builder.build_change(pair) {
             Ok(change) => {
                 result.ids.insert(pair.wanted.index, pair.id.clone());
-                result.unchanged += usize::from(change.is_none());
-                result.changes.extend(change);
+                match change {
+                    Some(change) => result.changes.push(change),
+                    None => result.unchanged += 1,
+                }
             }
             Err(problems) => result.problems.extend(problems),
         }

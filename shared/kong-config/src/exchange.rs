@@ -5,6 +5,9 @@
 //! agent knows the objects that names refer to and the schemas, so the agent combines the two and
 //! compares the result with Kong.
 //!
+//! An *entry* is one plugin configuration that kctl stores or a user requests. An *entity* or *row*
+//! is one that Kong has. *Objects* are the services, routes and consumers that they are limited to.
+//!
 //! This file has the two messages, [`Question`] and [`Answer`], and the agent's [`KongSnapshot`].
 //! [`answer`] computes the changes, and [`listing`] the list of all configurations.
 
@@ -31,9 +34,9 @@ pub use set::{ConfigSet, Parents};
 /// What a comparison needs from Kong besides its plugin entities.
 #[derive(Clone, Debug, Default)]
 pub struct RequiredData {
-    /// For their schemas.
+    /// The plugins whose schemas the agent must fetch.
     pub plugins: BTreeSet<String>,
-    /// As entries refer to them.
+    /// The consumers that the agent must fetch, by the name or id that an entry uses.
     pub consumers: BTreeSet<String>,
 }
 
@@ -48,7 +51,7 @@ impl<'a> FromIterator<&'a Entry> for RequiredData {
     }
 }
 
-/// What a Kong has.
+/// The data that an agent has read from its Kong for a comparison.
 #[derive(Clone, Debug, Default)]
 pub struct KongSnapshot {
     /// The rows of `GET /plugins`.
@@ -56,7 +59,7 @@ pub struct KongSnapshot {
     /// By plugin name.
     pub schemas: BTreeMap<String, Schema>,
     pub objects: Objects,
-    /// It has no database: its entities come from a declarative configuration.
+    /// Kong has no database: its entities come from a declarative configuration.
     pub declarative: bool,
     /// Sum of [`row_digest`] over the rows.
     pub digest: u64,
@@ -107,7 +110,7 @@ impl KongSnapshot {
     }
 }
 
-/// A change of a set.
+/// A requested change of the stored [`ConfigSet`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Request {
     /// Each replaces the stored entry of the same plugin and scope, or of the same id.
@@ -157,7 +160,7 @@ pub struct Listing {
 /// The agent's reply to a [`Question`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Entries of the request have their position as number; stored entries follow.
+    /// It refers to entries by number: those of the request come first, then the stored ones.
     pub comparison: Comparison,
     /// The set as the request changes it.
     pub set: ConfigSet,
@@ -169,7 +172,7 @@ pub struct Answer {
     /// Changes with every change of a configuration in Kong; 0 if unknown.
     #[serde(default)]
     pub digest: u64,
-    /// Ids of the stored entries that Kong cannot have now. Only the agent needs them.
+    /// Ids of the stored entries that Kong would reject now. Only the agent needs them.
     #[serde(skip)]
     pub unusable: BTreeSet<String>,
 }
@@ -179,8 +182,8 @@ pub struct Answer {
 pub struct ListedConfig {
     pub entry: Entry,
     pub state: State,
-    /// Kong uses it for the request of the listing; `false`: another one of the same plugin
-    /// overrides it.
+    /// Whether Kong uses this configuration for [`Listing::request`]. `Some(false)` means that a
+    /// more specific one overrides it, and `None` that it does not apply or nobody asked.
     pub effective: Option<bool>,
 }
 
@@ -210,20 +213,21 @@ impl Question {
         needs.plugins.extend(self.secrets.keys().cloned());
 
         // Consumers are also named by an earlier revision, and by the request of a listing.
-        let earlier_scopes = self.request.parents.iter().flat_map(Parents::values);
-        let scopes = self
-            .list
-            .iter()
-            .flat_map(|listing| &listing.request)
-            .chain(earlier_scopes);
-        needs
-            .consumers
-            .extend(scopes.filter_map(|scope| scope.consumer.clone()));
+        if let Some(parents) = &self.request.parents {
+            for scope in parents.values() {
+                needs.consumers.extend(scope.consumer.clone());
+            }
+        }
+        if let Some(listing) = &self.list
+            && let Some(scope) = &listing.request
+        {
+            needs.consumers.extend(scope.consumer.clone());
+        }
         needs
     }
 
-    /// The first requested entry with a secret value, if the caller may not compare one: that would
-    /// confirm a guess.
+    /// Finds a requested entry with an unmasked secret, if the caller may not read secrets. The
+    /// answer "unchanged" for such an entry would tell the caller that it guessed the secret.
     pub fn find_secret_guess(&self, kong: &KongSnapshot) -> Option<&Entry> {
         if !self.blind {
             return None;

@@ -73,22 +73,19 @@ fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<St
         .iter()
         .filter(|(name, _)| !record.aliases.contains_key(*name))
     {
-        match (record.fields.get(name), given.get_mut(name)) {
+        let Some(field) = record.fields.get(name) else {
+            // The schema lacks this field, so its value is carried over.
+            given.entry(name).or_insert_with(|| old.clone());
+            continue;
+        };
+
+        if let Some(new) = given.get_mut(name) {
             // A known field may have unknown ones nested in it.
-            (Some(field), Some(new)) => carry_value(field, old, new),
-            // The schema lacks this field.
-            (None, None) => {
-                given.insert(name.clone(), old.clone());
-            }
-            // If only its unknown fields distinguish a record from its default, `config set` leaves
-            // the whole record out.
-            (Some(field), None)
-                if has_unknown_fields(field, old)
-                    && canonical_field(field, old) == default_value(field) =>
-            {
-                given.insert(name.clone(), old.clone());
-            }
-            _ => {}
+            carry_value(field, old, new);
+        } else if is_default_except_unknown_fields(field, old) {
+            // `config set` leaves out a record whose known fields all have their defaults. The user
+            // did not remove it, so its unknown fields must stay.
+            given.insert(name.clone(), old.clone());
         }
     }
 }
@@ -105,28 +102,35 @@ fn carry_value(field: &Field, former: &Value, given: &mut Value) {
                 }
             }
         }
-        // Positions can shift, so only an unchanged element keeps its values.
-        (Kind::Array(inner) | Kind::Set(inner), Value::Array(former), Value::Array(given)) => {
-            let mut unmatched: Vec<_> = former
-                .iter()
-                .map(|old| (canonical_field(inner, old), old))
-                .collect();
-            for new in given {
-                let canonical_new = canonical_field(inner, new);
-                if let Some(position) = unmatched
-                    .iter()
-                    .position(|(other, _)| *other == canonical_new)
-                {
-                    carry_value(inner, unmatched.remove(position).1, new);
-                }
-            }
+        (Kind::Array(element) | Kind::Set(element), Value::Array(former), Value::Array(given)) => {
+            carry_list(element, former, given);
         }
         _ => {}
     }
 }
 
-fn has_unknown_fields(field: &Field, value: &Value) -> bool {
-    !fit_value(field, &mut value.clone(), &[]).is_empty()
+/// Pairs the elements whose known fields are equal, and carries values over within each pair.
+/// Positions cannot pair them, because the user may have added or moved elements.
+fn carry_list(element: &Field, former: &[Value], given: &mut [Value]) {
+    let mut unmatched: Vec<_> = former
+        .iter()
+        .map(|old| (canonical_field(element, old), old))
+        .collect();
+    for new in given {
+        let canonical_new = canonical_field(element, new);
+        let position = unmatched
+            .iter()
+            .position(|(canonical_old, _)| *canonical_old == canonical_new);
+        if let Some(position) = position {
+            let (_, old) = unmatched.remove(position);
+            carry_value(element, old, new);
+        }
+    }
+}
+
+fn is_default_except_unknown_fields(field: &Field, value: &Value) -> bool {
+    let unknown_fields = fit_value(field, &mut value.clone(), &[]);
+    !unknown_fields.is_empty() && canonical_field(field, value) == default_value(field)
 }
 
 /// Whether `to` lacks a field of `from`.

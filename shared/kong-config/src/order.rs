@@ -2,8 +2,8 @@
 //!
 //! Kong allows each id, each instance name, and each combination of plugin and scope only once. So
 //! an entity that gives up one of them is written before the entity that takes it. Otherwise
-//! entities are created and updated first and deleted last: a service that gets a plugin on its
-//! routes instead is never without it.
+//! entities are created and updated first and deleted last. So if a plugin moves from a service to
+//! its routes, no request passes without the plugin in between.
 //!
 //! If instance names move in a circle, one entity is first written without its name. Apart from
 //! that, after each write every entity is in its old or its new state. The whole order can run
@@ -30,7 +30,7 @@ pub struct Write {
 pub fn order(changes: &[Change]) -> Vec<Write> {
     let mut sorter = Sorter {
         changes,
-        holders: Holders::new(changes),
+        freed_keys: FreedKeys::new(changes),
         state: vec![State::Unvisited; changes.len()],
         writes: Vec::with_capacity(changes.len()),
     };
@@ -45,7 +45,7 @@ pub fn order(changes: &[Change]) -> Vec<Write> {
 }
 
 /// For each unique key that is being freed: the position of the change that frees it.
-struct Holders<'a> {
+struct FreedKeys<'a> {
     /// By instance name: the update or deletion that removes it from its entity.
     names: HashMap<&'a str, usize>,
     /// By id: the deletion.
@@ -64,16 +64,17 @@ enum State {
     Written,
 }
 
+/// Sorts the changes topologically into `writes`. `state` has one element for each change.
 struct Sorter<'a> {
     changes: &'a [Change],
-    holders: Holders<'a>,
+    freed_keys: FreedKeys<'a>,
     state: Vec<State>,
     writes: Vec<Write>,
 }
 
-impl<'a> Holders<'a> {
+impl<'a> FreedKeys<'a> {
     fn new(changes: &'a [Change]) -> Self {
-        let mut holders = Self {
+        let mut freed_keys = Self {
             names: HashMap::new(),
             ids: HashMap::new(),
             scopes: HashMap::new(),
@@ -82,16 +83,16 @@ impl<'a> Holders<'a> {
             if let Some(name) = &change.old_instance_name
                 && (change.action == Action::Delete || change.instance_name.as_ref() != Some(name))
             {
-                holders.names.insert(name, index);
+                freed_keys.names.insert(name, index);
             }
             if change.action == Action::Delete {
-                holders.ids.insert(&change.id, index);
-                holders
+                freed_keys.ids.insert(&change.id, index);
+                freed_keys
                     .scopes
                     .insert((&change.plugin, &change.scope), index);
             }
         }
-        holders
+        freed_keys
     }
 }
 
@@ -102,8 +103,8 @@ impl Sorter<'_> {
     /// name. So the blocking updates form a chain, which is written from its end.
     fn write_after_blockers(&mut self, index: usize) {
         let mut chain = Vec::new();
-        let mut next = Some(index);
-        while let Some(index) = next {
+        let mut next_in_chain = Some(index);
+        while let Some(index) = next_in_chain {
             match self.state[index] {
                 State::Unvisited => {}
                 // The chain is a cycle. Break it by freeing this entity's name first.
@@ -111,43 +112,41 @@ impl Sorter<'_> {
                     self.write(index, State::Nameless);
                     break;
                 }
-                _ => break,
+                State::Nameless | State::Written => break,
             }
             self.state[index] = State::Blocked;
             chain.push(index);
-            next = self.write_blocking_deletions(index);
+
+            next_in_chain = None;
+            for blocker in self.find_blockers(index) {
+                if self.changes[blocker].action == Action::Delete {
+                    self.write(blocker, State::Written);
+                } else {
+                    next_in_chain = Some(blocker);
+                }
+            }
         }
         while let Some(index) = chain.pop() {
             self.write(index, State::Written);
         }
     }
 
-    /// Writes the deletions that `index` waits for, and returns the update that it waits for.
-    fn write_blocking_deletions(&mut self, index: usize) -> Option<usize> {
-        let change = self
-            .changes
-            .get(index)
-            .filter(|change| change.action != Action::Delete)?;
+    /// The positions of the changes that free the instance name, id or scope that a change takes.
+    fn find_blockers(&self, index: usize) -> Vec<usize> {
+        let change = &self.changes[index];
+        if change.action == Action::Delete {
+            return Vec::new();
+        }
         let name = change
             .instance_name
             .as_ref()
-            .and_then(|name| self.holders.names.get(name.as_str()));
-        let id = self.holders.ids.get(change.id.as_str());
+            .and_then(|name| self.freed_keys.names.get(name.as_str()));
+        let id = self.freed_keys.ids.get(change.id.as_str());
         let scope = self
-            .holders
+            .freed_keys
             .scopes
             .get(&(change.plugin.as_str(), &change.scope));
-        let blockers = [name.copied(), id.copied(), scope.copied()];
-
-        let mut blocking_update = None;
-        for blocker in blockers.into_iter().flatten() {
-            if self.changes[blocker].action == Action::Delete {
-                self.write(blocker, State::Written);
-            } else {
-                blocking_update = Some(blocker);
-            }
-        }
-        blocking_update
+        [name, id, scope].into_iter().flatten().copied().collect()
     }
 
     /// Appends the request for a change. `state` is `Written`, or `Nameless` to break a cycle.

@@ -205,9 +205,12 @@ impl Field {
         }
     }
 
-    /// Kong or the plugin generates the value: Kong for `auto`, the plugin with a default that is
-    /// new after each start of Kong (`session`: `secret`). The schema does not mark such defaults,
-    /// but a fixed default is never encrypted.
+    /// Whether the field gets a random value if the user gives none. There are two cases:
+    ///
+    /// - Kong generates the value of an `auto` field.
+    /// - The plugin computes a new default at each start of Kong, as `session` does for `secret`.
+    ///   The schema does not mark that. But a fixed default is never encrypted, so an encrypted
+    ///   string with a default counts as generated.
     pub fn is_generated(&self) -> bool {
         self.auto || (self.encrypted && self.kind == Kind::String && self.default.is_some())
     }

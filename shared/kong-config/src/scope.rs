@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::Scope;
 
-/// Begins a reference to a consumer by its `custom_id`, which can be the username of another one.
+/// The prefix of a reference to a consumer by its `custom_id`. Without it, the custom id could be
+/// taken for the username of another consumer.
 pub const CUSTOM_ID: &str = "custom_id=";
 
 pub fn by_custom_id(custom_id: &str) -> String {
@@ -170,10 +171,9 @@ pub struct Index<'a> {
 
 #[derive(Debug, Default)]
 struct NameIndex<'a> {
-    /// By id: the name, if there is one.
-    ids: HashMap<&'a str, Option<&'a str>>,
-    /// By name: the ids.
-    names: HashMap<&'a str, Vec<&'a str>>,
+    /// Has every object, also those without a name.
+    name_by_id: HashMap<&'a str, Option<&'a str>>,
+    ids_by_name: HashMap<&'a str, Vec<&'a str>>,
 }
 
 /// Why a reference does not mean exactly one object.
@@ -233,14 +233,20 @@ impl<'a> Index<'a> {
         };
         // Kong stores ids in lower case and accepts them in any.
         let by_id = names
-            .ids
+            .name_by_id
             .get_key_value(text.to_ascii_lowercase().as_str())
             .map(|(id, _)| *id);
-        let by_name = names.names.get(text).into_iter().flatten().copied();
+        let by_name = names.ids_by_name.get(text).into_iter().flatten().copied();
         let mut matches: BTreeSet<&str> = by_name.chain(by_id).collect();
         if matches.is_empty() && part == ScopeKind::Consumer {
             let custom_id = text.strip_prefix(CUSTOM_ID).unwrap_or(text);
-            matches.extend(self.custom_ids.names.get(custom_id).into_iter().flatten());
+            matches.extend(
+                self.custom_ids
+                    .ids_by_name
+                    .get(custom_id)
+                    .into_iter()
+                    .flatten(),
+            );
         }
         if matches.len() > 1 {
             return Err(ResolveError::Ambiguous(
@@ -252,10 +258,13 @@ impl<'a> Index<'a> {
 
     /// How a user refers to an object: by its name if that means only this object, else by its id.
     pub fn reference(&self, part: ScopeKind, id: &str) -> String {
-        let name = self.parts.get(&part).and_then(|names| *names.ids.get(id)?);
-        name.filter(|name| self.find(part, name) == Ok(id))
-            .unwrap_or(id)
-            .to_owned()
+        if let Some(names) = self.parts.get(&part)
+            && let Some(name) = names.name_of(id)
+            && self.find(part, name) == Ok(id)
+        {
+            return name.to_owned();
+        }
+        id.to_owned()
     }
 
     /// Replaces each reference by its object's id. One that cannot be resolved stays unchanged.
@@ -267,15 +276,15 @@ impl<'a> Index<'a> {
         })
     }
 
-    /// The scope without ids, where possible. Without a database, they can differ from node to node
-    /// and from load to load.
+    /// Replaces the ids in a scope by names, where possible. Without a database, ids can differ
+    /// from node to node and from load to load.
     pub fn to_portable(&self, scope: &Scope) -> Scope {
         let ids = self.resolve_ids(scope);
         Scope::from_fn(|part| {
             let reference = self.reference(part, ids.get(part)?);
             // A consumer without a username may still have a custom id.
             if part == ScopeKind::Consumer
-                && let Some(Some(custom_id)) = self.custom_ids.ids.get(reference.as_str())
+                && let Some(custom_id) = self.custom_ids.name_of(&reference)
             {
                 return Some(by_custom_id(custom_id));
             }
@@ -301,12 +310,16 @@ impl<'a> NameIndex<'a> {
     fn new(objects: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> Self {
         let mut index = Self::default();
         for (id, name) in objects {
-            index.ids.insert(id, name);
+            index.name_by_id.insert(id, name);
             if let Some(name) = name {
-                index.names.entry(name).or_default().push(id);
+                index.ids_by_name.entry(name).or_default().push(id);
             }
         }
         index
+    }
+
+    fn name_of(&self, id: &str) -> Option<&'a str> {
+        self.name_by_id.get(id).copied().flatten()
     }
 }
 

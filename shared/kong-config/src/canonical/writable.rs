@@ -9,9 +9,9 @@ use super::{align::align, is_unset, rename::apply_aliases};
 use crate::schema::{Field, Kind, Record, Schema};
 use crate::secret::{contains_mask, is_masked};
 
-/// What the user wrote, under present names, with two additions from the live configuration: values
-/// that Kong generates and the user does not give, and values that the user's file masks. Kong
-/// fills in the defaults.
+/// Builds the configuration to write. It has the user's values, with deprecated field names
+/// replaced by current ones, and the masked and generated values from `live`. It has no defaults,
+/// because Kong fills those in.
 ///
 /// Fails with the paths of masked values that have no counterpart in Kong.
 pub fn build_writable(
@@ -43,7 +43,7 @@ impl ConfigBuilder {
         live: Option<&Map<String, Value>>,
         path: &str,
     ) -> Map<String, Value> {
-        let live = |name: &str| {
+        let live_value_of = |name: &str| {
             live.and_then(|live| live.get(name))
                 .filter(|value| !value.is_null())
         };
@@ -51,14 +51,15 @@ impl ConfigBuilder {
         for (name, value) in apply_aliases(record, wanted).iter() {
             let field = record.fields.get(name);
             let value = match field {
-                // Kong rejects null in a required field, and stores it in a generated one.
+                // Leave the field out: Kong rejects null in a required field, and would store null
+                // instead of generating a value.
                 Some(field)
                     if is_unset(field, value) && (field.required || field.is_generated()) =>
                 {
                     continue;
                 }
                 Some(field) if is_unset(field, value) => Value::Null,
-                _ => self.build_value(field, value, live(name), &format!("{path}.{name}")),
+                _ => self.build_value(field, value, live_value_of(name), &format!("{path}.{name}")),
             };
             config.insert(name.clone(), value);
         }
@@ -67,7 +68,7 @@ impl ConfigBuilder {
         for (name, field) in &record.fields {
             if !config.contains_key(name)
                 && let Some(value) =
-                    self.copy_generated(field, live(name), &format!("{path}.{name}"))
+                    self.copy_generated(field, live_value_of(name), &format!("{path}.{name}"))
             {
                 config.insert(name.clone(), value);
             }
@@ -77,22 +78,26 @@ impl ConfigBuilder {
 
     /// The live value of a generated field, or of a record that holds one.
     fn copy_generated(&mut self, field: &Field, live: Option<&Value>, path: &str) -> Option<Value> {
-        match &field.kind {
-            _ if field.is_generated() => live.cloned(),
-            // Kong would create the missing record from its default. Send it only if it must keep
-            // a generated value.
-            Kind::Record(inner) if field.required => {
-                let default = field
-                    .default
-                    .as_ref()
-                    .and_then(Value::as_object)
-                    .cloned()
-                    .unwrap_or_default();
-                let config = self.build_record(inner, &default, live?.as_object(), path);
-                (config != default).then_some(Value::Object(config))
-            }
-            _ => None,
+        let live = live?;
+        if field.is_generated() {
+            return Some(live.clone());
         }
+        let Kind::Record(record) = &field.kind else {
+            return None;
+        };
+        if !field.required {
+            return None;
+        }
+
+        // Kong creates a missing required record from its default, with newly generated values.
+        // So send that default with the live generated values added, if there are any.
+        let default = match &field.default {
+            Some(Value::Object(default)) => default.clone(),
+            _ => Map::new(),
+        };
+        let config = self.build_record(record, &default, live.as_object(), path);
+        let has_generated_values = config != default;
+        has_generated_values.then_some(Value::Object(config))
     }
 
     /// Copies one wanted value with its masks replaced. `field` is `None` if the schema lacks it.
@@ -156,6 +161,7 @@ impl ConfigBuilder {
             Some(Kind::Array(element) | Kind::Set(element)) => element,
             _ => &untyped,
         };
+        // The user may have reordered the list, so find the live element for each wanted one.
         let counterparts = match live {
             Some(Value::Array(live)) if needs_live(element, wanted) => align(element, wanted, live),
             _ => vec![None; wanted.len()],

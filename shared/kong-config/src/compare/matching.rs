@@ -1,11 +1,15 @@
 //! Pairs the entries that the user wants with the live entities in Kong.
 //!
+//! An *entry* is a plugin configuration that the user wants, and a *live entity* is one that Kong
+//! has. Their *scope* is the service, route or consumer that they are limited to. kctl changes only
+//! the entities that it *owns*, unless the user lets it *adopt* others.
+//!
 //! Kong allows each id, each instance name, and each plugin and scope only once. Three steps keep
 //! to that; each drops the entries that conflict, and reports them as problems:
 //!
 //! 1. [`resolve_entries`] validates the entries, and rejects duplicates among them.
 //! 2. [`match_entities`] finds each entry's live entity and id, and the entities to delete.
-//! 3. [`check_instance_names`] rejects instance names that are taken.
+//! 3. [`reject_taken_instance_names`] rejects instance names that are taken.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,11 +22,14 @@ use crate::entry::Scope;
 use crate::problem::EntryProblem;
 use crate::scope::Index;
 
+/// The field of a problem that concerns the entry as a whole.
+const WHOLE_ENTRY: &str = "";
+
 /// The entries without problems, one for each scope.
 pub(super) struct ResolvedEntries<'a> {
     all: Vec<ResolvedEntry<'a>>,
-    /// Plugins with an entry whose scope is not certain. Their entities are not deleted: one of
-    /// them could be meant.
+    /// The plugins that have a rejected entry. None of their entities is deleted as unwanted,
+    /// because the rejected entry may have been meant to describe it.
     unresolved_plugins: HashSet<&'a str>,
 }
 
@@ -31,6 +38,7 @@ pub(super) struct Match<'a> {
     pub wanted: ResolvedEntry<'a>,
     /// The live entity of the same scope.
     pub live: Option<&'a Row>,
+    /// The id that the entity has once the changes are applied.
     pub id: String,
 }
 
@@ -84,7 +92,7 @@ pub(super) fn resolve_entries<'a>(
                 Code::CONFIG_SCOPE_TWICE,
                 index,
                 first,
-                "",
+                WHOLE_ENTRY,
                 message,
             ));
             continue;
@@ -130,8 +138,8 @@ pub(super) fn match_entities<'a>(
     let mut described_ids: HashSet<&str> = HashSet::new();
 
     for wanted in entries.all {
-        let same_scope = live.by_scope(&wanted.entry.name, &wanted.scope);
-        if let Some(entity) = same_scope {
+        let scope_holder = live.by_scope(&wanted.entry.name, &wanted.scope);
+        if let Some(entity) = scope_holder {
             described_ids.insert(&entity.id);
             if !input.owned.contains(&entity.id) && !input.adopt {
                 problems.push(scope_not_owned(&wanted, entity));
@@ -139,12 +147,12 @@ pub(super) fn match_entities<'a>(
             }
         }
 
-        let id = choose_id(&wanted, same_scope, live, &requested_ids);
+        let id = choose_id(&wanted, scope_holder, live, &requested_ids);
 
         // An entity of another scope may have this id. It is deleted, and re-created with a new id
         // if an entry describes it.
         if let Some(holder) = live.by_id(&id)
-            && same_scope.is_none_or(|entity| entity.id != holder.id)
+            && scope_holder.is_none_or(|entity| entity.id != holder.id)
         {
             if !input.owned.contains(&holder.id) {
                 problems.push(id_not_owned(&wanted, holder));
@@ -154,14 +162,14 @@ pub(super) fn match_entities<'a>(
         }
 
         // An entity changes its id by being deleted and re-created.
-        if let Some(entity) = same_scope
+        if let Some(entity) = scope_holder
             && entity.id != id
         {
             matches.to_delete.insert(&entity.id);
         }
         matches.all.push(Match {
             wanted,
-            live: same_scope,
+            live: scope_holder,
             id,
         });
     }
@@ -182,11 +190,11 @@ pub(super) fn match_entities<'a>(
 /// Prefers the id that the entry requests, then that of its live entity, then a derived one.
 fn choose_id(
     wanted: &ResolvedEntry,
-    same_scope: Option<&Row>,
+    scope_holder: Option<&Row>,
     live: &Entities,
     requested_ids: &HashSet<String>,
 ) -> String {
-    match (&wanted.id, same_scope) {
+    match (&wanted.id, scope_holder) {
         (Some(id), _) => id.clone(),
         (None, Some(entity)) if !requested_ids.contains(&entity.id) => entity.id.clone(),
         (None, _) => derived_id(&wanted.entry.name, &wanted.scope, |id| {
@@ -200,7 +208,7 @@ fn scope_not_owned(wanted: &ResolvedEntry, entity: &Row) -> EntryProblem {
         "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
         wanted.entry.name, entity.id
     );
-    EntryProblem::new(Code::CONFIG_NOT_OURS, wanted.index, "", message)
+    EntryProblem::new(Code::CONFIG_NOT_OURS, wanted.index, WHOLE_ENTRY, message)
 }
 
 fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
@@ -211,44 +219,35 @@ fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
     EntryProblem::new(Code::CONFIG_ID_TAKEN, wanted.index, "id", message)
 }
 
-/// Rejects entries whose instance name another entity keeps or another entry wants. Kong allows
-/// each name once.
-pub(super) fn check_instance_names<'a>(
+/// Drops and reports each entry whose instance name belongs to another entity or an earlier entry.
+pub(super) fn reject_taken_instance_names<'a>(
     live: &Entities<'a>,
     mut matches: Matches<'a>,
     problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
-    let described_ids: HashSet<&str> = matches
-        .all
-        .iter()
-        .filter_map(|pair| Some(pair.live?.id.as_str()))
-        .collect();
-    // Entities that are neither deleted nor rewritten keep their instance names.
-    let holder_by_name: HashMap<&str, &str> = live
-        .all
-        .iter()
-        .filter(|live| {
-            !matches.to_delete.contains(live.id.as_str())
-                && !described_ids.contains(live.id.as_str())
-        })
-        .filter_map(|live| Some((live.instance_name.as_deref()?, live.id.as_str())))
-        .collect();
-
+    let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
+    let holder_by_name = find_kept_instance_names(live, &matches);
     let mut first_by_name: HashMap<&str, usize> = HashMap::new();
-    matches.all.retain(|pair| {
+
+    let mut accepted = Vec::new();
+    for pair in matches.all {
         let index = pair.wanted.index;
-        let Some(name) = &pair.wanted.entry.instance_name else {
-            return true;
+        let entry = pair.wanted.entry;
+        let Some(name) = entry.instance_name.as_deref() else {
+            accepted.push(pair);
+            continue;
         };
-        let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
-        if let Some(id) = holder_by_name.get(name.as_str()) {
+        if let Some(id) = holder_by_name.get(name) {
             let message =
                 format!("another configuration in Kong has the instance name `{name}` ({id})");
             problems.push(EntryProblem::new(code, index, "instance_name", message));
-            return false;
+            continue;
         }
+
         let first = *first_by_name.entry(name).or_insert(index);
-        if first != index {
+        if first == index {
+            accepted.push(pair);
+        } else {
             let message = format!("another entry has the instance name `{name}`");
             problems.push(duplicate_problem(
                 code,
@@ -258,9 +257,31 @@ pub(super) fn check_instance_names<'a>(
                 message,
             ));
         }
-        first == index
-    });
+    }
+    matches.all = accepted;
     matches
+}
+
+/// Maps the instance name of each entity that is neither deleted nor rewritten to the entity's id.
+fn find_kept_instance_names<'a>(
+    live: &'a Entities<'_>,
+    matches: &Matches<'_>,
+) -> HashMap<&'a str, &'a str> {
+    let described_ids: HashSet<&str> = matches
+        .all
+        .iter()
+        .filter_map(|pair| Some(pair.live?.id.as_str()))
+        .collect();
+
+    let mut holder_by_name = HashMap::new();
+    for entity in live.all {
+        let id = entity.id.as_str();
+        let is_untouched = !matches.to_delete.contains(id) && !described_ids.contains(id);
+        if is_untouched && let Some(name) = entity.instance_name.as_deref() {
+            holder_by_name.insert(name, id);
+        }
+    }
+    holder_by_name
 }
 
 fn duplicate_problem(

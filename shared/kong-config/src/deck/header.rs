@@ -21,9 +21,17 @@ pub(super) struct Header<'a> {
     pub workspace: Option<(String, FileLine)>,
     /// The `select_tags` of each file.
     pub selection: Selection,
-    /// The shared configurations of `_plugin_configs` by name, each with its number of values.
-    pub configs: BTreeMap<&'a str, (&'a Node, usize)>,
+    /// The entries of `_plugin_configs`, by name.
+    pub configs: BTreeMap<&'a str, SharedConfig<'a>>,
     pub plugins: Vec<PluginRequirement>,
+}
+
+/// A configuration that plugins can include with `_config: NAME`.
+#[derive(Debug)]
+pub(super) struct SharedConfig<'a> {
+    pub node: &'a Node,
+    /// Each plugin that includes it is charged this many values against the memory budget.
+    pub value_count: usize,
 }
 
 impl<'a> Header<'a> {
@@ -61,7 +69,7 @@ impl<'a> Header<'a> {
 
     fn read_version(&mut self, node: &Node, problems: &mut DeckProblems) {
         self.has_version = true;
-        // Without quotes it is a number, but there is no doubt about what it means.
+        // An unquoted version is a number in YAML. It is accepted, because its meaning is clear.
         let is_known = node
             .scalar_text()
             .is_some_and(|version| VERSIONS.contains(&version) || version == "3");
@@ -83,8 +91,8 @@ impl<'a> Header<'a> {
         {
             if name == "select_tags" {
                 let tags = field::read_texts(value, &path, problems);
-                // Kong would take such a tag for two, and a prune would reach the entities of
-                // others.
+                // Kong reads `,` and `/` as separators between tags. `--prune` deletes by these
+                // tags, so it could then delete the entities of another team.
                 if tags.iter().any(|tag| tag.contains([',', '/'])) {
                     let message = "a tag contains a comma or a slash";
                     problems.add(
@@ -127,10 +135,14 @@ impl<'a> Header<'a> {
             let path = format!("_plugin_configs.{}", key.text);
             // Reports a configuration that is no map.
             field::read_map(value, &path, problems);
-            if let Some((other, _)) = self.configs.insert(&key.text, (value, value.size().values)) {
+            let config = SharedConfig {
+                node: value,
+                value_count: value.size().values,
+            };
+            if let Some(other) = self.configs.insert(&key.text, config) {
                 let message = format!(
                     "{} has a configuration of the same name",
-                    problems.place(other.at, "")
+                    problems.place(other.node.at, "")
                 );
                 problems.add(
                     FILES_CONFLICT,

@@ -45,12 +45,12 @@ impl<'a> Entities<'a> {
         }
 
         let correction = known::correct_typo(kind, &PLUGIN_HOLDERS);
-        // Plugins can bring entities of their own, so unknown lists are fine if they cannot hide
-        // anything.
+        // Plugins can define new kinds of entities. So an unknown list of maps is accepted, unless
+        // its name looks like a typo or like a header field.
         let is_entity_list =
             (list.is_list() || list.is_null()) && list.elements().iter().all(Node::is_map);
         if correction.is_none() && !kind.starts_with('_') && is_entity_list {
-            return self.count(kind, list.elements().len());
+            return self.add_to_count(kind, list.elements().len());
         }
 
         let hint = match correction {
@@ -62,7 +62,7 @@ impl<'a> Entities<'a> {
         problems.add_unknown_field(list.at, kind, hint);
     }
 
-    fn count(&mut self, kind: &str, more: usize) {
+    fn add_to_count(&mut self, kind: &str, more: usize) {
         if more > 0 {
             *self.others.entry(kind.to_owned()).or_default() += more;
         }
@@ -84,7 +84,7 @@ impl<'a> Entities<'a> {
             } else if kind == "plugins" {
                 self.plugins.push(PluginNode { node, path, parent });
             } else {
-                self.count(kind, 1);
+                self.add_to_count(kind, 1);
                 self.read_children(kind, node, &path, problems);
             }
         }
@@ -113,7 +113,7 @@ impl<'a> Entities<'a> {
                 }
                 // These are members of the group, which are declared elsewhere.
                 "consumers" if kind == "consumer_groups" => {}
-                // Some entities have a field of the same name that lists ids.
+                // A nested list of entities. A list of ids can have the same name, but has no maps.
                 name if ENTITY_KINDS.contains(&name)
                     && value.elements().iter().all(Node::is_map) =>
                 {
@@ -143,7 +143,7 @@ pub(super) struct Parent<'a> {
 }
 
 impl<'a> Parent<'a> {
-    /// `None` if nothing identifies it.
+    /// Returns `None` if entities of this kind have no plugins, or this one has no name or id.
     fn new(kind: &str, entity: &'a Node) -> Option<Self> {
         let scope_kind = known::parent_kind(kind)?;
         let text_of = |key: &str| {
@@ -163,7 +163,7 @@ impl<'a> Parent<'a> {
         is_identified.then_some(parent)
     }
 
-    /// How its plugins refer to it.
+    /// The text for the scope of the nested plugins: the name, else the id, else the custom id.
     pub fn reference(self) -> String {
         self.name.or(self.id).map_or_else(
             || by_custom_id(self.custom_id.unwrap_or_default()),

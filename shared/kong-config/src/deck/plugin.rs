@@ -27,8 +27,8 @@ struct SharedConfigRef {
     path: String,
 }
 
-/// Reads a plugin, with the line of each of its fields. After a problem the entry may lack the
-/// field.
+/// Reads a plugin into an entry. Also returns the line of each field, for later error messages.
+/// An invalid field is added to `problems`, and reading continues without it.
 pub(super) fn read(
     plugin: &PluginNode,
     header: &Header,
@@ -54,7 +54,11 @@ pub(super) fn read(
             "name" => entry.name = field::read_text(node, &path, problems).unwrap_or_default(),
             "id" => entry.id = field::read_text(node, &path, problems),
             "instance_name" => entry.instance_name = field::read_text(node, &path, problems),
-            "config" if node.is_map() => own_config = Some(node.entries()),
+            "config" | "ordering" | "protocols" if node.is_null() => {}
+            "config" | "ordering" if !node.is_map() => {
+                report_wrong_type("a map", node, &path, problems)
+            }
+            "config" => own_config = Some(node.entries()),
             "_config" => {
                 shared = field::read_text(node, &path, problems).map(|name| SharedConfigRef {
                     name,
@@ -63,28 +67,20 @@ pub(super) fn read(
                 })
             }
             "enabled" => entry.enabled = read_enabled(node, &path, problems),
-            "protocols" if node.is_null() => {}
             "protocols" => entry.protocols = Some(field::read_texts(node, &path, problems)),
             "tags" => entry.tags.extend(field::read_texts(node, &path, problems)),
-            "ordering" if node.is_map() => {
+            "ordering" => {
                 let (ordering, ordering_lines) =
                     Converter { path, problems }.convert_map(node.entries());
                 entry.ordering = Some(ordering.into());
                 children = ordering_lines;
             }
-            "config" | "ordering" if !node.is_null() => {
-                report_wrong_type("a map", node, &path, problems)
-            }
-            "config" | "ordering" => {}
             // The remaining known fields are references, such as `service`.
-            _ => match ScopeKind::ALL
-                .into_iter()
-                .find(|part| part.as_str() == name)
-            {
+            _ => match scope_kind_of_field(name) {
                 Some(part) => entry
                     .scope
                     .set(part, read_reference(part, plugin, node, &path, problems)),
-                None => check_other_field(name, node, &path, problems),
+                None => report_unless_ignorable(name, node, &path, problems),
             },
         }
         lines.children.push(LineTree {
@@ -112,6 +108,12 @@ pub(super) fn read(
     entry.config = config.into();
     set_config_lines(&mut lines, config_lines);
     (entry, lines)
+}
+
+fn scope_kind_of_field(name: &str) -> Option<ScopeKind> {
+    ScopeKind::ALL
+        .into_iter()
+        .find(|kind| kind.as_str() == name)
 }
 
 fn default_entry() -> Entry {
@@ -162,7 +164,7 @@ fn merge_shared_config(
     problems: &mut DeckProblems,
 ) -> Option<Vec<(Key, Node)>> {
     let SharedConfigRef { name, at, path } = shared;
-    let Some((node, size)) = header.configs.get(name.as_str()) else {
+    let Some(shared_config) = header.configs.get(name.as_str()) else {
         let known: Vec<&str> = header.configs.keys().copied().collect();
         let hint = if known.is_empty() {
             "declare it".to_owned()
@@ -179,8 +181,8 @@ fn merge_shared_config(
         return None;
     };
     let mut config = own_config.to_vec();
-    match budget.charge_copies(*size) {
-        Ok(()) => add_shared(&mut config, node.entries()),
+    match budget.charge_copies(shared_config.value_count) {
+        Ok(()) => add_shared(&mut config, shared_config.node.entries()),
         Err(error) => problems.add(FILE_INVALID, at, &path, error.message, error.hint),
     }
     Some(config)
@@ -248,7 +250,7 @@ fn read_reference(
 }
 
 /// Reports a field that has no effect here, unless it may be ignored.
-fn check_other_field(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
+fn report_unless_ignorable(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
     let is_empty = node.is_null() || (node.is_list() && node.elements().is_empty());
     // Kong 1 wrote this default into every plugin.
     let is_old_default = name == "run_on" && node.scalar_text() == Some("first");

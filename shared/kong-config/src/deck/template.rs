@@ -19,7 +19,7 @@ const CLOSE: &str = "}}";
 /// repeat it.
 const MAX_INSERTED: usize = 16 << 20;
 
-/// Stands for a value that is unknown. It is valid wherever YAML allows a value.
+/// Replaces an expression that failed. It is valid wherever YAML allows a value.
 const PLACEHOLDER: &str = "0";
 
 /// The text to parse.
@@ -35,10 +35,12 @@ pub(super) struct ExpandedText {
 impl ExpandedText {
     /// The line of the file for a line of the text, both counted from 1.
     pub fn line(&self, line: usize) -> u32 {
-        match self.lines.get(line.saturating_sub(1)).or(self.lines.last()) {
-            Some(file_line) => *file_line,
-            None => u32::try_from(line).unwrap_or(u32::MAX),
-        }
+        let Some(last_file_line) = self.lines.last() else {
+            // The file has no expressions, so its lines have not moved.
+            return u32::try_from(line).unwrap_or(u32::MAX);
+        };
+        let index = line.saturating_sub(1);
+        *self.lines.get(index).unwrap_or(last_file_line)
     }
 
     pub fn has_expression(&self, line: u32) -> bool {
@@ -74,16 +76,16 @@ pub(super) fn render(
 
     while let Some(start) = rest.find(OPEN) {
         // Copy a comment unchanged, to the end of its line.
-        if out.is_comment(&rest[..start]) {
+        if out.ends_in_comment(&rest[..start]) {
             let end = rest[start..]
                 .find('\n')
                 .map_or(rest.len(), |length| start + length);
-            out.copy(&rest[..end]);
+            out.push_file_text(&rest[..end]);
             rest = &rest[end..];
             continue;
         }
 
-        out.copy(&rest[..start]);
+        out.push_file_text(&rest[..start]);
         rest = &rest[start + OPEN.len()..];
         let at = FileLine {
             file,
@@ -110,10 +112,11 @@ pub(super) fn render(
 
         bytes_left -= value.len().min(bytes_left);
         expression_lines.insert(at.line);
-        out.insert(&value);
+        out.push_value(&value);
     }
 
-    out.copy(rest);
+    out.push_file_text(rest);
+    // A placeholder may cause further errors in its line, which would only confuse the user.
     problems.mute(failed_lines);
     ExpandedText {
         text: out.text,
@@ -127,14 +130,14 @@ pub(super) fn render(
 fn skip_expression<'a>(text: &'a str, length: usize, out: &mut Output) -> &'a str {
     let (expression, after) = text.split_at(length);
     if expression.starts_with("- ") {
-        out.trim();
+        out.trim_end();
     }
     if !expression.ends_with(" -}}") {
         return after;
     }
 
     let rest = after.trim_start();
-    out.skip(&after[..after.len() - rest.len()]);
+    out.skip_file_text(&after[..after.len() - rest.len()]);
     rest
 }
 
@@ -157,8 +160,8 @@ struct Output {
 }
 
 impl Output {
-    /// Whether the line that `text` ends in is a comment.
-    fn is_comment(&self, text: &str) -> bool {
+    /// Whether the output would end in a comment line if `text` were appended.
+    fn ends_in_comment(&self, text: &str) -> bool {
         self.last_line(text)
             .is_some_and(|line| line.starts_with('#'))
     }
@@ -173,7 +176,7 @@ impl Output {
     }
 
     /// Appends text of the file.
-    fn copy(&mut self, text: &str) {
+    fn push_file_text(&mut self, text: &str) {
         self.is_line_blank = self.last_line(text) == Some("");
         self.text.push_str(text);
         for _ in text.matches('\n') {
@@ -183,19 +186,19 @@ impl Output {
     }
 
     /// Appends the value of an expression. All its lines belong to the current line of the file.
-    fn insert(&mut self, value: &str) {
+    fn push_value(&mut self, value: &str) {
         self.is_line_blank = false;
         self.text.push_str(value);
         self.lines.extend(value.matches('\n').map(|_| self.line));
     }
 
     /// Drops text of the file, but counts its lines.
-    fn skip(&mut self, text: &str) {
+    fn skip_file_text(&mut self, text: &str) {
         self.line += u32::try_from(text.matches('\n').count()).unwrap_or_default();
     }
 
     /// Removes the white space at the end, as `${{- ` asks for.
-    fn trim(&mut self) {
+    fn trim_end(&mut self) {
         let kept = self.text.trim_end().len();
         let lines = self.text[kept..].matches('\n').count();
         self.text.truncate(kept);

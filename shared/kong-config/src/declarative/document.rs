@@ -31,7 +31,7 @@ pub(super) struct Layout {
     /// Bytes, without anchor, tag, and comments at the end. Empty for a value that is left out.
     pub range: Range<usize>,
     pub form: Form,
-    /// The elements of a list, or the keys and values of a map in turns.
+    /// The elements of a list, or the keys and values of a map: key, value, key, value, …
     pub children: Vec<Layout>,
 }
 
@@ -103,13 +103,31 @@ impl<'a> Document<'a> {
             .rfind(|[key, _]| self.text[key.range.clone()].trim_matches(['"', '\'']) == name)
     }
 
-    /// The layout of the entity at `path`. If the entity comes from an alias or merge key, it has
-    /// no text of its own, and the error is the place that refers to it.
-    pub fn entity(&self, path: &[(String, usize)]) -> Result<&Layout, &Layout> {
-        path.iter().try_fold(&self.layout, |map, (kind, position)| {
-            let [_, list] = self.field(map, kind).ok_or(map)?;
-            list.children.get(*position).ok_or(list)
-        })
+    /// The layout of the entity at `path`. `None` if the entity comes from an alias or merge key,
+    /// and so has no text of its own.
+    pub fn entity(&self, path: &[(String, usize)]) -> Option<&Layout> {
+        let mut entity = &self.layout;
+        for (kind, position) in path {
+            let [_key, list] = self.field(entity, kind)?;
+            entity = list.children.get(*position)?;
+        }
+        Some(entity)
+    }
+
+    /// Follows `path` as far as the text has it, to find the line for an error. The result is the
+    /// entity, or the place with the alias or merge key that stands for it.
+    pub fn nearest_layout(&self, path: &[(String, usize)]) -> &Layout {
+        let mut entity = &self.layout;
+        for (kind, position) in path {
+            let Some([_key, list]) = self.field(entity, kind) else {
+                return entity;
+            };
+            let Some(child) = list.children.get(*position) else {
+                return list;
+            };
+            entity = child;
+        }
+        entity
     }
 
     pub fn error_at(
@@ -133,6 +151,7 @@ struct OpenCollection {
     values: Vec<Value>,
 }
 
+/// Builds both trees from the parser's events. `stack` has the open collections, innermost last.
 struct Loader<'a> {
     text: &'a str,
     stack: Vec<OpenCollection>,
@@ -287,6 +306,7 @@ fn build_map(keys_and_values: Vec<Value>) -> Map<String, Value> {
     map
 }
 
+/// Measures what a copy of the value costs, so that the [`Budget`] can limit the use of aliases.
 fn size(value: &Value) -> Size {
     match value {
         Value::Array(list) => list.iter().fold(Size::EMPTY, |total, element| {

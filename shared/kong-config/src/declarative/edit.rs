@@ -21,7 +21,7 @@ use super::DeclarativeError;
 use super::document::{Document, Form, Layout, Path};
 use super::entities::{Entities, Entity};
 use super::running::{Difference, DifferenceKind};
-use super::splice::{Patch, Side};
+use super::splice::{Patch, RowChange, Side};
 use super::whole_config::fit_row;
 use crate::compare::{TAG, has_tag};
 use crate::deck::to_plugin_fields;
@@ -32,7 +32,7 @@ use crate::scope::ScopeKind;
 /// All that kctl may change in a declarative configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Edit {
-    /// Each takes the place of the row with its plugin and scope, or is added.
+    /// The entries to write. Each replaces the row with its plugin and scope, or is added.
     pub put: Vec<Entry>,
     /// Ids in `put` that are new. They must not replace a row that the file's owner wrote.
     pub created: BTreeSet<String>,
@@ -48,8 +48,8 @@ pub struct Edit {
 /// The changes of each `plugins` list, by the path of the entity that has the list.
 #[derive(Default)]
 struct Plan {
-    /// The new rows by their position in the list; `None` removes a row.
-    replaced: BTreeMap<Path, BTreeMap<usize, Option<Value>>>,
+    /// The changes of existing rows, by their index in the list.
+    replaced: BTreeMap<Path, BTreeMap<usize, RowChange>>,
     added: BTreeMap<Path, Vec<Value>>,
 }
 
@@ -76,22 +76,23 @@ impl Edit {
         }
 
         let Plan { replaced, added } = self.plan(&original)?;
-        let text = change_lists(&original, &replaced, |lists| replace_rows(&original, lists))?;
+        let text =
+            patch_lists_or_explain(&original, &replaced, |lists| replace_rows(&original, lists))?;
         if added.is_empty() {
             return Ok(text);
         }
 
         // Replacing has moved the offsets. Errors still name the lines of the original text.
         let after_replacing = Document::parse(&text)?;
-        change_lists(&original, &added, |lists| {
+        patch_lists_or_explain(&original, &added, |lists| {
             // Appending fails if the list ends in a text block, whose value would change.
             add_rows(&after_replacing, lists, Side::Back)
                 .or_else(|| add_rows(&after_replacing, lists, Side::Front))
         })
     }
 
-    /// The differences between the edited file and the running Kong that this edit does not ask
-    /// for.
+    /// Takes the differences between the edited file and the running Kong, and removes those that
+    /// this edit causes. The remaining ones would be side effects of loading the file.
     pub fn drop_planned_differences(&self, mut differences: Vec<Difference>) -> Vec<Difference> {
         let edited_ids: BTreeSet<_> = self
             .put
@@ -141,18 +142,18 @@ impl Edit {
                 }
                 obsolete_rows.remove(&old_row.path);
                 let new_row = build_row(entry, &entities, &parents, old_row.nested_in);
-                plan.replace_if_changed(old_row, finish_row(new_row, schema));
+                plan.replace_if_changed(old_row, fit_and_order_row(new_row, schema));
             } else {
                 // A new row goes to the top level and refers to its parents. But only nesting can
                 // attach it to a parent that has neither a name nor an id.
                 let nested_in = find_nameless_parent(&entities, &parents);
                 let new_row = build_row(entry, &entities, &parents, nested_in);
-                plan.add(&entities, nested_in, finish_row(new_row, schema));
+                plan.add(&entities, nested_in, fit_and_order_row(new_row, schema));
             }
         }
 
         for path in obsolete_rows {
-            plan.replace(path, None);
+            plan.change_row(path, RowChange::Remove);
         }
         Ok(plan)
     }
@@ -181,7 +182,8 @@ impl Edit {
             || (self.withdraw.contains_key(id) && has_tag(row.fields))
     }
 
-    /// Whether `entry` may overwrite a row of the same plugin and scope.
+    /// Whether `entry` may overwrite a row of the same plugin and scope. A new entry must not
+    /// overwrite a row that the file's owner wrote.
     fn may_replace(&self, entry: &Entry, row: &Entity) -> bool {
         let is_new_entry = entry
             .id
@@ -208,10 +210,10 @@ pub fn refit(
     for row in Entities::new(&document.value).plugins() {
         if row.id.as_ref().is_some_and(|id| ids.contains(id)) && has_tag(row.fields) {
             let schema = row.key().and_then(|plugin| schemas.get(plugin));
-            plan.replace_if_changed(row, finish_row(row.fields.clone(), schema));
+            plan.replace_if_changed(row, fit_and_order_row(row.fields.clone(), schema));
         }
     }
-    change_lists(&document, &plan.replaced, |lists| {
+    patch_lists_or_explain(&document, &plan.replaced, |lists| {
         replace_rows(&document, lists)
     })
 }
@@ -229,18 +231,17 @@ impl Plan {
     /// An unchanged row is not rewritten, so it keeps its formatting and comments.
     fn replace_if_changed(&mut self, old_row: &Entity, new_row: Value) {
         if new_row.as_object() != Some(old_row.fields) {
-            self.replace(&old_row.path, Some(new_row));
+            self.change_row(&old_row.path, RowChange::Replace(new_row));
         }
     }
 
-    /// Replaces the row at `path`; `None` removes it.
-    fn replace(&mut self, path: &Path, row: Option<Value>) {
+    fn change_row(&mut self, path: &Path, change: RowChange) {
         // The last step of the path is the row's position in its list.
         if let Some(((_, position), entity_path)) = path.split_last() {
             self.replaced
                 .entry(entity_path.to_vec())
                 .or_default()
-                .insert(*position, row);
+                .insert(*position, change);
         }
     }
 }
@@ -267,7 +268,7 @@ fn foreign_row_error(document: &Document, entry: &Entry, row: &Entity) -> Declar
     let subject = entry.scope.subject(&entry.name);
     let message = format!("the file already has {subject}, which kctl does not manage");
     let hint = "remove it there, or reload Kong and take it over with --adopt";
-    document.error_at(nearest_layout(document, &row.path), message, hint)
+    document.error_at(document.nearest_layout(&row.path), message, hint)
 }
 
 /// The entities of the file that an entry is limited to.
@@ -306,7 +307,7 @@ fn missing_parent_error(
         Some(nameless) => {
             let hint = "Kong gives an entity without a name a new id at each load, \
                         so name it and reload Kong";
-            document.error_at(nearest_layout(document, &nameless.path), message, hint)
+            document.error_at(document.nearest_layout(&nameless.path), message, hint)
         }
         None => document.error_at(
             &document.layout,
@@ -316,7 +317,8 @@ fn missing_parent_error(
     }
 }
 
-/// An entry as it is written inside the entity `nested_in`, or at the top.
+/// Turns an entry into a row. `nested_in` is the position of the parent in whose `plugins` list
+/// the row will be; the row needs no reference to that parent. `None` means the top-level list.
 fn build_row(
     entry: &Entry,
     entities: &Entities,
@@ -333,7 +335,7 @@ fn build_row(
         if Some(position) == nested_in {
             entry.scope.set(part, None);
         } else if let Some(reference) = parent.text("id").or(parent.key()) {
-            // With the id, the owner can rename the entity.
+            // Prefer the id, so that the reference survives a rename of the parent.
             entry.scope.set(part, Some(reference.to_owned()));
         }
     }
@@ -342,12 +344,12 @@ fn build_row(
 }
 
 /// Fits a row to the plugin's schema, and puts its fields in a safe order.
-fn finish_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
+fn fit_and_order_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
     if let Some(schema) = schema {
         fit_row(schema, &mut row);
     }
-    // The tags come last, because a text block there would take in the comments and blank lines
-    // that follow.
+    // Move the tags to the end, so that the row never ends in a multi-line string (`|`). Such a
+    // string would absorb the comments and blank lines that follow the row.
     let tags = row.shift_remove_entry("tags");
     row.extend(tags);
     row.into()
@@ -356,16 +358,17 @@ fn finish_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
 /// Returns the text with rows replaced or removed; `None` if that cannot be done safely.
 fn replace_rows(
     document: &Document,
-    lists: &[(&Path, &BTreeMap<usize, Option<Value>>)],
+    lists: &[(&Path, &BTreeMap<usize, RowChange>)],
 ) -> Option<String> {
     let mut expected = document.value.clone();
     let mut patches = Vec::new();
     for (path, rows) in lists {
-        patches.extend(document.patch_replacements(document.entity(path).ok()?, rows)?);
-        let list = plugins_of(&mut expected, path)?;
+        patches.extend(document.patch_replacements(document.entity(path)?, rows)?);
+        let list = get_or_create_plugins(&mut expected, path)?;
         for (position, old_row) in std::mem::take(list).into_iter().enumerate() {
             match rows.get(&position) {
-                Some(replacement) => list.extend(replacement.clone()),
+                Some(RowChange::Replace(new_row)) => list.push(new_row.clone()),
+                Some(RowChange::Remove) => {}
                 None => list.push(old_row),
             }
         }
@@ -377,10 +380,11 @@ fn replace_rows(
 fn add_rows(document: &Document, lists: &[(&Path, &Vec<Value>)], side: Side) -> Option<String> {
     let mut expected = document.value.clone();
     let mut patches = Vec::new();
-    // Inner lists first: they can end in the same line as the file.
+    // A nested list and the top-level one can both end at the end of the file. The reverse order
+    // puts the nested list's rows first in that case.
     for (path, rows) in lists.iter().rev() {
-        patches.extend(document.patch_additions(document.entity(path).ok()?, rows, side)?);
-        let list = plugins_of(&mut expected, path)?;
+        patches.extend(document.patch_additions(document.entity(path)?, rows, side)?);
+        let list = get_or_create_plugins(&mut expected, path)?;
         let at = if side == Side::Back { list.len() } else { 0 };
         list.splice(at..at, rows.iter().cloned());
     }
@@ -393,14 +397,19 @@ fn patch_and_verify(document: &Document, patches: Vec<Patch>, expected: &Value) 
     let is_json = |text: &str| serde_json::from_str::<IgnoredAny>(text).is_ok();
     let text = document.apply_patches(patches)?;
     let keeps_format = is_json(&text) || !is_json(document.text);
-    (keeps_format && Document::parse(&text).ok()?.value == *expected).then_some(text)
+    if !keeps_format {
+        return None;
+    }
+    let patched = Document::parse(&text).ok()?.value;
+    (patched == *expected).then_some(text)
 }
 
 /// The list `plugins` of the entity at `path`. Creates the list if it is missing.
-fn plugins_of<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>> {
-    let entity = path.iter().try_fold(root, |map, (kind, position)| {
-        map.get_mut(kind)?.get_mut(position)
-    })?;
+fn get_or_create_plugins<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>> {
+    let mut entity = root;
+    for (kind, position) in path {
+        entity = entity.get_mut(kind)?.get_mut(position)?;
+    }
     let list = entity
         .as_object_mut()?
         .entry("plugins")
@@ -413,7 +422,7 @@ fn plugins_of<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>
 
 /// Runs `change` on all lists at once, and returns the new text. If it fails, the error names the
 /// first list that cannot be changed.
-fn change_lists<T>(
+fn patch_lists_or_explain<T>(
     document: &Document,
     lists: &BTreeMap<Path, T>,
     change: impl Fn(&[(&Path, &T)]) -> Option<String>,
@@ -435,7 +444,7 @@ fn change_lists<T>(
 }
 
 fn unsafe_edit_error(document: &Document, path: &Path) -> DeclarativeError {
-    let entity = nearest_layout(document, path);
+    let entity = document.nearest_layout(path);
     let field = document
         .field(entity, "plugins")
         .or_else(|| document.field(entity, "<<"));
@@ -456,11 +465,6 @@ fn unsafe_edit_error(document: &Document, path: &Path) -> DeclarativeError {
             "write `plugins` as a list with one entry per line: `- name: cors`",
         )
     }
-}
-
-/// The entity at `path`, or the alias that stands for it.
-fn nearest_layout<'a>(document: &'a Document, path: &Path) -> &'a Layout {
-    document.entity(path).unwrap_or_else(|alias| alias)
 }
 
 fn has_alias(layout: &Layout) -> bool {

@@ -36,7 +36,8 @@ pub struct Entity<'a> {
 #[derive(Debug, Default)]
 pub struct Entities<'a> {
     pub(super) all: Vec<Entity<'a>>,
-    /// Positions, by the field that refers to such an entity and by each of its names and its id.
+    /// Maps a reference such as `("service", "billing")` to a position. An entity is listed under
+    /// its name, its custom id and its id.
     index: HashMap<(&'a str, String), usize>,
     /// The format is older than 3.0.
     pub(super) old_format: bool,
@@ -47,11 +48,12 @@ impl<'a> Entity<'a> {
         self.fields.get(field)?.as_str()
     }
 
-    /// Kinds are names and not an enum, because plugins bring their own.
+    /// `kind` is a string and not an enum, because plugins can define new kinds of entities.
     pub(super) fn is_plugin(&self) -> bool {
         self.kind == "plugins"
     }
 
+    /// A name to show in messages. Unlike [`Self::key`], it may not be valid in a reference.
     pub fn name(&self) -> Option<&'a str> {
         NAME_FIELDS.into_iter().find_map(|field| self.text(field))
     }
@@ -75,18 +77,22 @@ impl<'a> Entities<'a> {
 
         // References can point forward, so resolve them once all entities are known.
         for position in 0..entities.all.len() {
-            for (field, value) in entities.all[position].fields {
-                if let Some(parent) =
-                    reference_text(value).and_then(|text| entities.find(field, text))
-                {
-                    entities.all[position]
-                        .parents
-                        .entry(field)
-                        .or_insert(parent);
-                }
-            }
+            entities.resolve_references(position);
         }
         entities
+    }
+
+    /// Adds the parents that an entity names in fields such as `service: billing`. A parent that
+    /// the entity is nested in takes precedence.
+    fn resolve_references(&mut self, position: usize) {
+        let fields = self.all[position].fields;
+        for (field, value) in fields {
+            if let Some(reference) = reference_text(value)
+                && let Some(parent) = self.find(field, reference)
+            {
+                self.all[position].parents.entry(field).or_insert(parent);
+            }
+        }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Entity<'a>> {
@@ -97,7 +103,7 @@ impl<'a> Entities<'a> {
         self.iter().filter(|entity| entity.is_plugin())
     }
 
-    /// What a plugin is limited to, for people.
+    /// The names of the service, route and consumer that a plugin is limited to, for display.
     pub fn scope(&self, plugin: &Entity) -> Scope {
         Scope::from_fn(|part| {
             let Some(&position) = plugin.parents.get(part.as_str()) else {
@@ -180,17 +186,17 @@ impl<'a> Entities<'a> {
         // Kong derives the id from the references as they are spelt.
         let mut written_scope = Scope::default();
         for part in ScopeKind::ALL {
-            let text = match (
-                entity.fields.get(part.as_str()),
-                entity.parents.get(part.as_str()),
-            ) {
-                (Some(value), _) => value.as_str()?,
-                (None, Some(nested_in)) => self.all[*nested_in].id.as_deref()?,
-                (None, None) => continue,
+            let text = if let Some(reference) = entity.fields.get(part.as_str()) {
+                reference.as_str()?
+            } else if let Some(&nested_in) = entity.parents.get(part.as_str()) {
+                self.all[nested_in].id.as_deref()?
+            } else {
+                continue;
             };
             written_scope.set(part, Some(text.to_owned()));
         }
-        Some(derived_id(entity.key()?, &written_scope, |_| false))
+        let is_id_taken = |_: &str| false;
+        Some(derived_id(entity.key()?, &written_scope, is_id_taken))
     }
 }
 

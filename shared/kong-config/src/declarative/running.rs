@@ -92,9 +92,10 @@ impl fmt::Display for Difference {
     }
 }
 
-/// What would change if Kong loaded `file` in place of `running`; losses come first.
+/// Lists what would change if Kong loaded `file` in place of `running`. The entities that Kong
+/// would lose come first.
 pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Vec<Difference> {
-    // Ids cannot pair the entities: many are random, or depend on the spelling.
+    // Ids cannot pair the entities: many are random, or depend on how a reference is written.
     let mut groups: BTreeMap<String, SubjectGroup> = BTreeMap::new();
     for entity in file
         .iter()
@@ -114,28 +115,7 @@ pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) 
     let mut differences = Vec::new();
     for (subject, mut group) in groups {
         group.remove_equal_pairs(file.old_format, schemas);
-
-        // The remaining entities differ. Pair them while both sides have some.
-        for written in group.written {
-            let change = group
-                .loaded
-                .pop()
-                .and_then(|loaded| compare(written, loaded, file.old_format, schemas));
-            let kind = match change {
-                Some(kind) => kind,
-                // Kong hides credentials that have expired.
-                None if written.fields.get("ttl").is_some_and(Value::is_number) => continue,
-                None => DifferenceKind::OnlyInFile,
-            };
-            differences.push(Difference::new(kind, &subject, written));
-        }
-        for loaded in group.loaded {
-            differences.push(Difference::new(
-                DifferenceKind::OnlyRunning,
-                &subject,
-                loaded,
-            ));
-        }
+        differences.extend(group.into_differences(&subject, file.old_format, schemas));
     }
     differences.sort_by(|a, b| a.kind.cmp(&b.kind));
     differences
@@ -157,12 +137,46 @@ impl SubjectGroup<'_> {
             let counterpart = self
                 .loaded
                 .iter()
-                .position(|loaded| compare(written, loaded, old_format, schemas).is_none());
+                .position(|loaded| find_difference(written, loaded, old_format, schemas).is_none());
             if let Some(position) = counterpart {
                 self.loaded.swap_remove(position);
             }
             counterpart.is_none()
         });
+    }
+
+    /// Reports the entities that remain after [`Self::remove_equal_pairs`]. They count as changed
+    /// while both sides have some; the others exist on one side only.
+    fn into_differences(
+        mut self,
+        subject: &str,
+        old_format: bool,
+        schemas: &Schemas,
+    ) -> Vec<Difference> {
+        let mut differences = Vec::new();
+        for written in self.written {
+            // Kong hides credentials that have expired, so their absence is no difference.
+            let can_expire = written.fields.get("ttl").is_some_and(Value::is_number);
+            if let Some(loaded) = self.loaded.pop()
+                && let Some(kind) = find_difference(written, loaded, old_format, schemas)
+            {
+                differences.push(Difference::new(kind, subject, written));
+            } else if !can_expire {
+                differences.push(Difference::new(
+                    DifferenceKind::OnlyInFile,
+                    subject,
+                    written,
+                ));
+            }
+        }
+        for loaded in self.loaded {
+            differences.push(Difference::new(
+                DifferenceKind::OnlyRunning,
+                subject,
+                loaded,
+            ));
+        }
+        differences
     }
 }
 
@@ -192,15 +206,16 @@ fn describe_subject(entities: &Entities, entity: &Entity) -> String {
     }
 }
 
-/// `None` if loading `written` results in `loaded`.
-fn compare(
+/// Compares two entities of one subject. Returns `None` if loading `written` results in `loaded`.
+/// `old_format` is true for a file whose `_format_version` is below 3.0.
+fn find_difference(
     written: &Entity,
     loaded: &Entity,
     old_format: bool,
     schemas: &Schemas,
 ) -> Option<DifferenceKind> {
-    let mut written_fields = own_fields(written);
-    let mut loaded_fields = own_fields(loaded);
+    let mut written_fields = comparable_fields(written);
+    let mut loaded_fields = comparable_fields(loaded);
     shorthand::expand(written.kind, &mut written_fields, loaded.fields, old_format);
     let written_config = take_config(&mut written_fields);
     let loaded_config = take_config(&mut loaded_fields);
@@ -250,7 +265,7 @@ fn take_config(fields: &mut Map<String, Value>) -> Map<String, Value> {
 }
 
 /// The fields without references, nested entities, comments, and those that Kong sets itself.
-fn own_fields(entity: &Entity) -> Map<String, Value> {
+fn comparable_fields(entity: &Entity) -> Map<String, Value> {
     entity
         .fields
         .iter()

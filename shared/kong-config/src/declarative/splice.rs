@@ -1,8 +1,8 @@
 //! Replaces, removes and adds elements (*rows*) of the `plugins` lists in the text of a declarative
 //! file. All other bytes stay as they are. A [`Layout`] tells where a value is in that text.
 //!
-//! The result is only a proposal: [`super::edit`] reads it again and compares it with what it
-//! should mean.
+//! A method returns `None` if the text has a form that it cannot patch. Even a successful patch may
+//! change other values, so the caller, [`super::edit`], parses the result and verifies it.
 //!
 //! YAML has two styles of lists. A *block* list has a dash before each row, and is patched in whole
 //! lines. A *flow* list has brackets and commas, like JSON. All positions are byte offsets.
@@ -35,18 +35,25 @@ impl Patch {
     }
 }
 
+/// What happens to an existing row.
+pub(super) enum RowChange {
+    Replace(Value),
+    Remove,
+}
+
 /// The end of a list or map at which lines are added.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Back,
-    /// For a text block at the back, whose value changes when a line follows it.
+    /// The fallback for a list that ends in a multi-line string (`|`). Appending a line there can
+    /// change the value of that string.
     Front,
 }
 
 impl Document<'_> {
     /// Returns the patched text, with the file's own line ends. `None` if patches overlap.
     pub fn apply_patches(&self, mut patches: Vec<Patch>) -> Option<String> {
-        let newline = if self.text[..self.line_end(0)].ends_with("\r\n") {
+        let newline = if self.text[..self.next_line_start(0)].ends_with("\r\n") {
             "\r\n"
         } else {
             "\n"
@@ -68,17 +75,17 @@ impl Document<'_> {
         Some(text + self.text.get(copied_until..)?)
     }
 
-    /// Replaces entries of the plugins of `entity`, by position; `None` removes one.
+    /// Builds the patches that change rows in the plugins of `entity`. The keys are row indexes.
     pub fn patch_replacements(
         &self,
         entity: &Layout,
-        rows: &BTreeMap<usize, Option<Value>>,
+        changes: &BTreeMap<usize, RowChange>,
     ) -> Option<Vec<Patch>> {
         let [key, list] = self.field(entity, "plugins")?;
         if list.form == Form::Block {
-            self.replace_in_block(key, list, rows)
+            self.replace_in_block(key, list, changes)
         } else {
-            self.replace_in_flow(list, rows)
+            self.replace_in_flow(list, changes)
         }
     }
 
@@ -86,44 +93,50 @@ impl Document<'_> {
         &self,
         key: &Layout,
         list: &Layout,
-        rows: &BTreeMap<usize, Option<Value>>,
+        changes: &BTreeMap<usize, RowChange>,
     ) -> Option<Vec<Patch>> {
         let mut patches = Vec::new();
-        for (&position, row) in rows {
+        for (&position, change) in changes {
             let end = list.children.get(position)?.range.end;
             // A row's range starts after its dash, so search for that from the previous row or key.
             let previous = list.children[..position].last().unwrap_or(key);
             let dash = self.dash_after(previous.range.end)?;
-            let lines = self.line_start(dash)..self.line_end(end);
-            patches.push(match row {
-                Some(row) => Patch::replace(
+            let lines = self.line_start(dash)..self.next_line_start(end);
+            patches.push(match change {
+                RowChange::Replace(row) => Patch::replace(
                     lines,
                     format_block_list(self.column(dash), std::slice::from_ref(row)),
                 ),
-                None => Patch::delete(lines),
+                RowChange::Remove => Patch::delete(lines),
             });
         }
 
         // A block list without rows would be null, so write `plugins: []`.
-        if first_remaining_row(list, rows).is_none() {
-            let rest_of_line = &self.text[key.range.end..self.line_end(key.range.end)];
-            let before_comment = rest_of_line.split('#').next()?.trim_end();
-            patches.push(Patch::insert(
-                key.range.end + before_comment.len(),
-                " []".to_owned(),
-            ));
+        if first_remaining_row(list, changes).is_none() {
+            patches.push(self.insert_empty_brackets(key)?);
         }
         Some(patches)
+    }
+
+    /// Turns `plugins: # comment` into `plugins: [] # comment`.
+    fn insert_empty_brackets(&self, key: &Layout) -> Option<Patch> {
+        let key_end = key.range.end;
+        let rest_of_line = &self.text[key_end..self.next_line_start(key_end)];
+        let before_comment = rest_of_line.split('#').next()?.trim_end();
+        Some(Patch::insert(
+            key_end + before_comment.len(),
+            " []".to_owned(),
+        ))
     }
 
     fn replace_in_flow(
         &self,
         list: &Layout,
-        rows: &BTreeMap<usize, Option<Value>>,
+        changes: &BTreeMap<usize, RowChange>,
     ) -> Option<Vec<Patch>> {
-        let first_remaining = first_remaining_row(list, rows);
+        let first_remaining = first_remaining_row(list, changes);
         let mut patches = Vec::new();
-        for (&position, row) in rows {
+        for (&position, change) in changes {
             let end = list.children.get(position)?.range.end;
             // The `[` or `,` before the row.
             let separator = match list.children[..position].last() {
@@ -131,7 +144,7 @@ impl Document<'_> {
                 None => list.range.start,
             };
             let start = self.token_after(separator + 1);
-            if let Some(row) = row {
+            if let RowChange::Replace(row) = change {
                 patches.push(Patch::replace(start..end, format_flow(row)));
                 continue;
             }
@@ -217,7 +230,7 @@ impl Document<'_> {
             list.range.clone()
         };
 
-        // Brackets with a comment inside must stay.
+        // Replacing the brackets would lose a comment between them, so insert the rows there.
         if list.form == Form::Flow && self.text[value.clone()].contains('#') {
             return Some(vec![Patch::insert(
                 value.start + 1,
@@ -235,7 +248,7 @@ impl Document<'_> {
         let lines = format_block_list(self.column(key.range.start), rows);
         Some(vec![
             Patch::delete(start..value.end),
-            Patch::insert(self.line_end(value.end), lines),
+            Patch::insert(self.next_line_start(value.end), lines),
         ])
     }
 
@@ -257,7 +270,7 @@ impl Document<'_> {
 
     fn insertion_point(&self, range: Range<usize>, side: Side) -> usize {
         match side {
-            Side::Back => self.line_end(range.end),
+            Side::Back => self.next_line_start(range.end),
             Side::Front => self.line_start(range.start),
         }
     }
@@ -267,8 +280,8 @@ impl Document<'_> {
         at - line.trim_start_matches('\u{feff}').len()
     }
 
-    /// The start of the next line.
-    fn line_end(&self, at: usize) -> usize {
+    /// Returns the end of the text if `at` is in the last line.
+    fn next_line_start(&self, at: usize) -> usize {
         self.text[at..]
             .find('\n')
             .map_or(self.text.len(), |length| at + length + 1)
@@ -285,14 +298,14 @@ impl Document<'_> {
             if !self.text[at..].starts_with('#') {
                 return at;
             }
-            at = self.line_end(at);
+            at = self.next_line_start(at);
         }
     }
 
     /// The first dash that begins a later line.
     fn dash_after(&self, mut at: usize) -> Option<usize> {
         loop {
-            at = self.token_after(self.line_end(at));
+            at = self.token_after(self.next_line_start(at));
             if self.text[at..].chars().next()? == '-' {
                 return Some(at);
             }
@@ -300,9 +313,10 @@ impl Document<'_> {
     }
 }
 
-/// The position of the first row that `rows` does not remove.
-fn first_remaining_row(list: &Layout, rows: &BTreeMap<usize, Option<Value>>) -> Option<usize> {
-    (0..list.children.len()).find(|position| rows.get(position) != Some(&None))
+/// The position of the first row that `changes` does not remove.
+fn first_remaining_row(list: &Layout, changes: &BTreeMap<usize, RowChange>) -> Option<usize> {
+    (0..list.children.len())
+        .find(|position| !matches!(changes.get(position), Some(RowChange::Remove)))
 }
 
 fn flow_items(rows: &[Value]) -> Vec<String> {

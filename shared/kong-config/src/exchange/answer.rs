@@ -9,7 +9,11 @@
 //! 2. Compare the requested entries and the remaining stored ones with Kong. They are numbered in
 //!    that order, so a number below the count of requested entries belongs to the request.
 //! 3. Keep only the changes that the request causes.
-//! 4. Build the new set, and give it back the values dropped in step 1.
+//! 4. Build the new set. It keeps the values dropped in step 1, because a later release may have
+//!    their fields again.
+//!
+//! kctl *owns* the entities that it may change or delete, and *adopts* an entity when it takes it
+//! over from another tool. A *mask* (`****`) in an entry stands for the secret that Kong has.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -24,22 +28,29 @@ use crate::problem::EntryProblem;
 use crate::scope::Index;
 use crate::secret::contains_mask;
 
+/// The value of [`Answer::digest`] that says nothing about Kong's state.
+const UNKNOWN_DIGEST: u64 = 0;
+
 impl Question {
+    /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
         let index = Index::new(&kong.objects);
-        self.update_references(kong, &index);
-        let whole_configs = self.fit_to_releases(kong);
+        self.align_with_kong(kong, &index);
+        let configs_before_fit = self.fit_to_releases(kong);
 
         let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
         entries.extend(self.remaining_stored_entries(&index));
 
         // A stored entry that Kong cannot accept now must not block a request about other entries.
+        let first_stored_number = self.request.entries.len();
+        // A comparison that is only displayed also covers the entities that kctl does not own.
+        let adopt = self.request.adopt || self.only_shown;
         let (mut comparison, skipped) = compare_usable(
             entries.iter().copied().enumerate().collect(),
-            self.request.entries.len(),
+            first_stored_number,
             &self.stored.owned,
             kong,
-            self.request.adopt || self.only_shown,
+            adopt,
         );
         if self.only_shown {
             ignore_tag_changes(&mut comparison);
@@ -47,7 +58,7 @@ impl Question {
         self.retain_requested_changes(&mut comparison, &entries);
 
         let mut set = self.build_set(&entries, &comparison, kong, &index);
-        set.carry_over(&whole_configs, kong);
+        set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, kong);
 
         let listed = match &self.list {
@@ -59,7 +70,7 @@ impl Question {
             set,
             listed,
             unknown_secrets: self.find_unknown_secrets(kong),
-            digest: 0,
+            digest: UNKNOWN_DIGEST,
             unusable: skipped
                 .keys()
                 .filter_map(|number| entries[*number].id.clone())
@@ -68,7 +79,7 @@ impl Question {
     }
 
     /// Follows renamed objects, and forgets entries whose planned id another tool has taken.
-    fn update_references(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
+    fn align_with_kong(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
         let current_set = self.stored.align_with_kong(kong);
         let lost_ids = &self.stored.owned - &current_set.owned;
         self.stored = current_set;
@@ -80,11 +91,12 @@ impl Question {
         }
     }
 
-    /// Fits the entries that kctl has stored to the running releases. Returns the whole
-    /// configurations of those that lose values, by id.
+    /// Removes from the stored entries the values that the running releases have no fields for.
+    /// Returns the original configuration of each entry that lost values, by id.
     ///
     /// A user's new entry stays unchanged, because an unknown field there is a mistake.
     fn fit_to_releases(&mut self, kong: &KongSnapshot) -> BTreeMap<String, PackedJson> {
+        // A request that restores an earlier revision has entries that kctl once stored.
         let is_earlier_revision = self.request.parents.is_some();
         let earlier_entries = if is_earlier_revision {
             &mut self.request.entries[..]
@@ -92,16 +104,16 @@ impl Question {
             &mut []
         };
 
-        let mut whole_configs = BTreeMap::new();
+        let mut configs_before_fit = BTreeMap::new();
         for entry in self.stored.entries.iter_mut().chain(earlier_entries) {
             let id = entry.id.clone().unwrap_or_default();
             // An entry of the request overrides the stored one with the same id.
             match entry.fit(&kong.schemas) {
-                Some(config) => whole_configs.insert(id, config),
-                None => whole_configs.remove(&id),
+                Some(config) => configs_before_fit.insert(id, config),
+                None => configs_before_fit.remove(&id),
             };
         }
-        whole_configs
+        configs_before_fit
     }
 
     /// The stored entries that the request neither replaces nor drops.
@@ -135,7 +147,8 @@ impl Question {
         remaining
     }
 
-    /// Drops the changes of the remaining stored entries: they are drift, not part of this request.
+    /// Keeps only the changes that the request causes. If another stored entry differs from Kong,
+    /// Kong was changed without kctl, and this request must not revert that.
     fn retain_requested_changes(&self, comparison: &mut Comparison, entries: &[&Entry]) {
         let requested_count = self.request.entries.len();
         let remaining_ids: BTreeSet<&str> = entries[requested_count..]
@@ -191,27 +204,19 @@ impl Question {
         for (number, entry) in entries.iter().enumerate() {
             let mut entry = Entry::clone(entry);
             if let Some(id) = comparison.ids.get(&number) {
+                let live_row = live_rows.get(id.as_str()).copied();
                 entry.id = Some(id.clone());
-                if !entry.scope.is_global() {
-                    set.parents
-                        .insert(id.clone(), index.resolve_ids(&entry.scope));
-                }
-                // Without a database, the ids of objects can differ from node to node.
+                set.record_parents(id, &entry, index);
+                set.take_ownership(id, live_row, kong, index);
+
+                // Without a database, the ids of objects can differ from node to node, so the
+                // entry must refer to them by name.
                 if kong.declarative {
                     entry.scope = index.to_portable(&entry.scope);
                 }
 
-                // Save an entity that kctl takes over, so that an undo can restore it.
-                let live_row = live_rows.get(id.as_str());
-                let is_newly_owned = set.owned.insert(id.clone());
-                if is_newly_owned
-                    && let Some(row) = live_row
-                    && let Some(original) = Listing::UNMASKED.export_row(row, kong, index)
-                {
-                    set.adopted.insert(id.clone(), original);
-                }
-
-                // The new body has no masks. Without a change, Kong has the complete values.
+                // The real secrets are in the body of the change. An entry without a change takes
+                // them from Kong's entity.
                 let new_body = new_bodies.get(id.as_str()).copied();
                 if let Some(body) = new_body.or(live_row.map(|row| &row.fields)) {
                     unmask_config(&mut entry, body);
@@ -237,8 +242,40 @@ impl Question {
     }
 }
 
-/// Compares `wanted` with Kong, but skips entries with a problem if their number is at least
-/// `first_skippable`. Also returns these problems, by entry. Their entities stay unchanged.
+impl ConfigSet {
+    /// Stores the ids of the objects that an entry refers to, to find them again after a rename.
+    fn record_parents(&mut self, id: &str, entry: &Entry, index: &Index<'_>) {
+        if !entry.scope.is_global() {
+            self.parents
+                .insert(id.to_owned(), index.resolve_ids(&entry.scope));
+        }
+    }
+
+    /// Marks an id as owned. If that adopts the existing entity `live_row`, saves a copy of the
+    /// entity, so that an undo can restore it.
+    fn take_ownership(
+        &mut self,
+        id: &str,
+        live_row: Option<&Row>,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) {
+        let is_newly_owned = self.owned.insert(id.to_owned());
+        if is_newly_owned
+            && let Some(row) = live_row
+            && let Some(original) = Listing::UNMASKED.export_row(row, kong, index)
+        {
+            self.adopted.insert(id.to_owned(), original);
+        }
+    }
+}
+
+/// Compares the numbered entries in `wanted` with Kong, and skips those that Kong cannot accept.
+///
+/// Only entries numbered `first_skippable` or higher may be skipped; the problems of the others
+/// stay in the comparison. The entity of a skipped entry is neither changed nor deleted.
+///
+/// Returns the comparison, and the problem of each skipped entry by its number.
 pub fn compare_usable(
     mut wanted: Vec<(usize, &Entry)>,
     first_skippable: usize,
@@ -279,7 +316,8 @@ pub fn compare_usable(
     }
 }
 
-/// For configurations that kctl does not manage: they lack its tag, which is no difference.
+/// Removes differences in tags from the comparison. Entities that kctl does not manage lack its
+/// tag, so each of them would otherwise appear as changed.
 fn ignore_tag_changes(comparison: &mut Comparison) {
     for change in &mut comparison.changes {
         change.fields.retain(|field| field.path != "tags");

@@ -1,9 +1,13 @@
-//! The configurations that kctl manages in a group, and which entities in Kong are therefore its
-//! own.
+//! [`ConfigSet`]: the plugin configurations that kctl manages for a group of Kong nodes. The
+//! control plane stores the set, and agents compare it with their Kong.
 //!
-//! kctl owns an entity by its id. Kong may have changed since the set was stored, so every
-//! comparison starts with [`ConfigSet::align_with_kong`]. It follows renamed services, routes and
-//! consumers (*objects*), and disowns planned ids that another tool has used first.
+//! - An *entry* is a configuration in the set, and an *entity* is a configuration in Kong.
+//! - kctl *owns* an entity if the set lists its id. It changes and deletes only those. An *adopted*
+//!   entity is one that kctl took over from another tool.
+//! - A *scope* names the *objects* (service, route, consumer) that a configuration is limited to.
+//!
+//! Kong may have changed since the set was stored, so every comparison starts with
+//! [`ConfigSet::align_with_kong`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -30,14 +34,14 @@ pub struct ConfigSet {
     /// these, unless it restores what others changed.
     #[serde(default)]
     pub changed: BTreeSet<String>,
-    /// Ids that kctl still has to create, for scopes that were free when it planned that.
+    /// Ids of the entities that kctl plans to create. Kong did not have them when it made the plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub created: BTreeSet<String>,
     /// The entities that Kong had before kctl managed them, by id, as they were then. An undo
     /// restores them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adopted: BTreeMap<String, Entry>,
-    /// What the names in the entries meant when they were stored.
+    /// The ids that each entry's objects had when it was stored. They reveal a later rename.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parents: Parents,
 }
@@ -68,39 +72,43 @@ impl ConfigSet {
         self.parents.retain(|id, _| self.owned.contains(id));
     }
 
-    /// The set as it applies to this Kong now. Every comparison starts with it, so that no write
-    /// reaches an entity of others.
+    /// Returns a copy of the set that follows renamed objects, and owns the right entities of this
+    /// Kong. Without this step, a write could overwrite the entity of another tool.
     pub fn align_with_kong(&self, kong: &KongSnapshot) -> Self {
         let mut set = self.clone();
         let index = Index::new(&kong.objects);
         follow_renames(&mut set.entries, &self.parents, kong, &index);
-
-        // Ids are derived from the scope, so an entity that others created since the plan can have
-        // the planned id.
-        for row in kong
-            .rows
-            .iter()
-            .filter(|row| self.created.contains(&row.id) && !has_tag(&row.fields.unpack()))
-        {
-            set.owned.remove(&row.id);
-        }
-
-        // Without a database, an adopted entity can have another id on each node, so it is
-        // recognized by its plugin and scope.
+        set.disown_ids_taken_by_others(kong);
         if kong.declarative {
-            let adopted_scopes: BTreeSet<_> = set
-                .entries
-                .iter()
-                .filter(|entry| self.is_adopted(entry))
-                .map(|entry| (&entry.name, index.resolve_ids(&entry.scope)))
-                .collect();
-            for row in &kong.rows {
-                if adopted_scopes.contains(&(&row.plugin, row.scope.clone())) {
-                    set.owned.insert(row.id.clone());
-                }
-            }
+            set.own_adopted_entities_by_scope(kong, &index);
         }
         set
+    }
+
+    /// Gives up each id that kctl planned to create, but that an entity without kctl's tag has now.
+    /// Ids are derived from plugin and scope, so another tool can arrive at the same id.
+    fn disown_ids_taken_by_others(&mut self, kong: &KongSnapshot) {
+        for row in &kong.rows {
+            if self.created.contains(&row.id) && !has_tag(&row.fields.unpack()) {
+                self.owned.remove(&row.id);
+            }
+        }
+    }
+
+    /// Recognizes adopted entities by plugin and scope, and marks their ids as owned. Without a
+    /// database, such an entity can have another id on each node.
+    fn own_adopted_entities_by_scope(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
+        let mut adopted_scopes = BTreeSet::new();
+        for entry in &self.entries {
+            if self.is_adopted(entry) {
+                adopted_scopes.insert((&entry.name, index.resolve_ids(&entry.scope)));
+            }
+        }
+        for row in &kong.rows {
+            if adopted_scopes.contains(&(&row.plugin, row.scope.clone())) {
+                self.owned.insert(row.id.clone());
+            }
+        }
     }
 
     fn is_adopted(&self, entry: &Entry) -> bool {
@@ -110,8 +118,8 @@ impl ConfigSet {
             .is_some_and(|id| self.adopted.contains_key(id) && !self.created.contains(id))
     }
 
-    /// The edit that gives a declarative file this set, without the plugins in `except`. Entries
-    /// whose id is not usable stay as the file has them.
+    /// Builds the edit that writes this set into a declarative file. It removes the entries of the
+    /// plugins in `except`. If `is_usable` rejects an entry's id, the file's version of it stays.
     pub fn build_edit(
         &self,
         kong: &KongSnapshot,
@@ -153,15 +161,15 @@ impl ConfigSet {
                 .all(|entry| by_id.get(&entry.id) == Some(&entry))
     }
 
-    /// Restores the values whose fields the running releases lack. `whole_configs` has the entries'
-    /// configurations before they were fitted, by id.
+    /// Puts back the values that [`Entry::fit`] removed because the running releases have no fields
+    /// for them. `configs_before_fit` has the entries' original configurations, by id.
     pub(super) fn carry_over(
         &mut self,
-        whole_configs: &BTreeMap<String, PackedJson>,
+        configs_before_fit: &BTreeMap<String, PackedJson>,
         kong: &KongSnapshot,
     ) {
         for entry in &mut self.entries {
-            let former = entry.id.as_ref().and_then(|id| whole_configs.get(id));
+            let former = entry.id.as_ref().and_then(|id| configs_before_fit.get(id));
             if let Some(former) = former
                 && let Some(schema) = kong.schemas.get(&entry.name)
             {

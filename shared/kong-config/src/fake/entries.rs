@@ -1,4 +1,6 @@
-//! Proptest strategies for entries of the plugins in `testdata/schemas.json`.
+//! Generates random plugin configurations ([`Entry`]) for the property tests. Their values follow
+//! the schemas in `testdata/schemas.json`. Names and values come from small pools, so that two
+//! generated sets often overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +37,8 @@ pub(crate) fn objects() -> Objects {
     }
 }
 
-/// Entries without conflicts among themselves. Some have ids and instance names, which come from
-/// small pools, so that two sets of entries exchange them.
+/// Generates entries that one Kong could have together. In two such sets, the same id or instance
+/// name often belongs to different entries.
 pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<Entry>> {
     let entry = proptest::strategy::Union::new(
         schemas
@@ -99,6 +101,7 @@ fn without_conflicts(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries
 }
 
+/// Generates a record that has some of the schema's fields, under their current or old names.
 fn any_record(schema: &Value) -> BoxedStrategy<Map<String, Value>> {
     let mut fields: Vec<BoxedStrategy<Option<(String, Value)>>> = Vec::new();
     for (name, field) in
@@ -113,23 +116,32 @@ fn any_record(schema: &Value) -> BoxedStrategy<Map<String, Value>> {
         );
     }
 
-    // Kong rejects different values under a field's old and new name, so keep only the new one.
     let aliases: Vec<(String, Vec<String>)> = named_fields(schema, "shorthand_fields")
         .map(|(name, alias)| (name.to_owned(), replacement_path(alias)))
         .collect();
-    let only_one_name = move |fields: Vec<Option<(String, Value)>>| {
-        let mut record: Map<String, Value> = fields.into_iter().flatten().collect();
-        for (alias, path) in &aliases {
-            if record
-                .get(&path[0])
-                .is_some_and(|value| value.get(&path[1]).is_some())
-            {
-                record.remove(alias);
-            }
+    fields
+        .prop_map(move |fields| {
+            let record = fields.into_iter().flatten().collect();
+            without_duplicate_old_names(record, &aliases)
+        })
+        .boxed()
+}
+
+/// Removes a field's old name if the record also has the new one, because Kong rejects different
+/// values under the two. `aliases` has pairs such as `("redis_host", ["redis", "host"])`.
+fn without_duplicate_old_names(
+    mut record: Map<String, Value>,
+    aliases: &[(String, Vec<String>)],
+) -> Map<String, Value> {
+    for (old_name, new_path) in aliases {
+        let new_value = record
+            .get(&new_path[0])
+            .and_then(|inner| inner.get(&new_path[1]));
+        if new_value.is_some() {
+            record.remove(old_name);
         }
-        record
-    };
-    fields.prop_map(only_one_name).boxed()
+    }
+    record
 }
 
 /// Includes the spellings that Kong normalizes: `""`, `2.0`, and `{}` for an empty list.

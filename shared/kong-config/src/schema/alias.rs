@@ -77,7 +77,9 @@ impl Alias {
 
     /// Translates a value of the old name for the field `new` at `path`, as Kong's functions do.
     pub fn translate(&self, value: &Value, path: &[String], new: &Field) -> Value {
-        match (value, &new.kind, path.last().map_or("", String::as_str)) {
+        let new_name = path.last().map_or("", String::as_str);
+        match (value, &new.kind, new_name) {
+            // A list of `host:port` strings has become a list of records.
             (Value::Array(list), Kind::Array(element), _) => match &element.kind {
                 Kind::Record(record) => list
                     .iter()
@@ -127,22 +129,24 @@ fn find_new_paths(name: &str, definition: &Value, record: &Record) -> Vec<Vec<St
 /// `"host:port"` as a record. Enterprise's `redis.sentinel_addresses` and `redis.cluster_addresses`
 /// became lists of records; one names the first field `host`, the other `ip`.
 fn split_address(value: &Value, record: &Record) -> Value {
-    let parts = value.as_str().and_then(|text| text.rsplit_once(':'));
-    let host = ["host", "ip"]
+    let Some((host, port)) = value.as_str().and_then(|text| text.rsplit_once(':')) else {
+        return value.clone();
+    };
+    let host_field = ["host", "ip"]
         .into_iter()
         .find(|name| record.fields.contains_key(*name));
-    match (parts, host) {
-        (Some((name, port)), Some(host)) => {
-            let port = port
-                .parse::<u16>()
-                .map_or_else(|_| json!(port), |port| json!(port));
-            Value::Object(Map::from_iter([
-                (host.to_owned(), json!(name)),
-                ("port".to_owned(), port),
-            ]))
-        }
-        _ => value.clone(),
-    }
+    let Some(host_field) = host_field else {
+        return value.clone();
+    };
+
+    let port = match port.parse::<u16>() {
+        Ok(number) => json!(number),
+        Err(_) => json!(port),
+    };
+    Value::Object(Map::from_iter([
+        (host_field.to_owned(), json!(host)),
+        ("port".to_owned(), port),
+    ]))
 }
 
 fn parse_path(value: Option<&Value>) -> Option<Vec<String>> {
@@ -161,20 +165,26 @@ fn find_paths_in_message(message: &str, record: &Record) -> Vec<Vec<String>> {
         return Vec::new();
     };
     let words = advice.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '.' | '-'));
-    let paths = words.filter_map(|word| {
-        let path: Vec<String> = word
-            .trim_matches('.')
-            .split('.')
-            .map(str::to_owned)
-            .collect();
-        // The message names the field from `config` on, the alias can belong to a record further
-        // down.
-        (0..path.len())
-            .map(|start| &path[start..])
-            .find(|path| record.field_at(path).is_some())
-            .map(<[_]>::to_vec)
-    });
-    paths.collect()
+    words
+        .filter_map(|word| find_field_path(word, record))
+        .collect()
+}
+
+/// Finds the field of `record` that a word such as `config.redis.host` names. The record may be
+/// nested in `config`, so this tries `config.redis.host`, then `redis.host`, then `host`.
+fn find_field_path(word: &str, record: &Record) -> Option<Vec<String>> {
+    let mut path: Vec<String> = word
+        .trim_matches('.')
+        .split('.')
+        .map(str::to_owned)
+        .collect();
+    while !path.is_empty() {
+        if record.field_at(&path).is_some() {
+            return Some(path);
+        }
+        path.remove(0);
+    }
+    None
 }
 
 fn look_up_rename(name: &str) -> Option<Vec<String>> {

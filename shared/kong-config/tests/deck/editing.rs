@@ -1,5 +1,6 @@
-//! Edits of declarative files. The results are read with libyaml, on which Kong's reader is built
-//! too.
+//! Tests that kctl can write one plugin configuration (a *row*) into the declarative file of a Kong
+//! without a database, and delete it again, without changing anything else. The results are read
+//! with libyaml, on which Kong's reader is built too.
 //!
 //! Comments in the test files say `# kept`; every one of them must survive an edit.
 
@@ -171,6 +172,7 @@ fn an_existing_entry_is_found_however_its_scope_is_written() {
         );
     }
 
+    // A consumer with only a custom id cannot be referred to, so the row must be nested in it.
     let edit = put("stamp", json!({"consumer": "custom_id=7"}), "x");
     let edited = assert_edit_round_trips("consumers:\n- custom_id: '7'\n- username: '7'\n", &edit);
     assert!(edited.contains("custom_id: '7'\n  plugins:\n"), "{edited}");
@@ -181,6 +183,7 @@ fn a_row_with_kctls_tag_but_another_id_is_not_overwritten() {
     let text = "plugins:\n- name: acl\n  tags: [kctl]\n";
     assert_edit_round_trips(text, &put("stamp", json!({}), "x"));
 
+    // Creating `acl` collides with the existing row, which the error names by its line.
     let create = Edit {
         created: [ID.to_owned()].into(),
         ..put("acl", json!({}), "x")
@@ -302,11 +305,7 @@ fn any_file() -> impl Strategy<Value = String> {
             "_ignore: [&defaults {{enabled: false}}, &shared [{{name: acl}}]]\n{}",
             parts.concat()
         );
-        // The reader of these tests confuses anchors that are defined more than twice. So remove
-        // the anchor from all lists but the first, which an extra space protects.
-        let body = body
-            .replacen(": &shared", ":  &shared", 1)
-            .replace(": &shared", ":");
+        let body = keep_first_list_anchor(&body);
         let indent = if style == FileStyle::Indented { 2 } else { 0 };
         let text = format!("{start}{}{end}", indented(&body, indent));
         match style {
@@ -319,8 +318,18 @@ fn any_file() -> impl Strategy<Value = String> {
     })
 }
 
+/// Removes the anchor `&shared` from all `plugins` lists but the first. The YAML reader of these
+/// tests confuses anchors that are defined more than twice, and `_ignore` already defines it once.
+fn keep_first_list_anchor(text: &str) -> String {
+    // The extra space keeps the second replacement from matching the first anchor.
+    let first_protected = text.replacen(": &shared", ":  &shared", 1);
+    first_protected.replace(": &shared", ":")
+}
+
+/// Converts a generated file to JSON, with an empty list in place of each alias `*shared`.
 fn to_json(yaml: &str) -> Value {
-    let (values, _) = split_off_plugin(&yaml.replace("*shared", "[]"), "");
+    let no_plugin = "";
+    let (values, _) = split_off_plugin(&yaml.replace("*shared", "[]"), no_plugin);
     values
 }
 
@@ -339,6 +348,7 @@ proptest! {
         number in 0..4,
         note in "[a-z#:' \n\u{85}é]{0,8}",
     ) {
+        // Depending on the length of the list, this replaces a row or adds one.
         let edit = put(&format!("{prefix}{number}"), scope, &note);
         match edit.apply(&text) {
             // Only a list that is shared through an alias may be rejected.

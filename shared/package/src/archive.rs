@@ -38,32 +38,37 @@ pub(super) fn read<R: Read + Seek>(
         [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => {
             zip::read(&mut BufReader::new(input), tree, unpack_budget)
         }
-        // gzip, which must contain a tar.
-        [0x1f, 0x8b, ..] => {
-            let mut bounded = BoundedReader {
-                inner: MultiGzDecoder::new(BufReader::new(input)),
-                left: unpack_budget,
-            };
-            let mut first_block = [0; BLOCK];
-            let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, ""))?;
-            let is_empty_tar = first_block == [0; BLOCK];
-            if len < BLOCK || !(tar::is_header(&first_block) || is_empty_tar) {
-                return Err(packing_error(
-                    Code::NOT_AN_ARCHIVE,
-                    "the compressed content is not a tar",
-                ));
-            }
-            tar::read(&mut first_block.chain(bounded), tree)
-        }
+        [0x1f, 0x8b, ..] => read_gzipped_tar(input, tree, unpack_budget),
         _ if len == BLOCK && tar::is_header(head) => tar::read(
             &mut BoundedReader {
                 inner: BufReader::new(input),
-                left: unpack_budget,
+                bytes_left: unpack_budget,
             },
             tree,
         ),
         _ => Err(not_an_archive(head)),
     }
+}
+
+fn read_gzipped_tar(
+    input: impl Read,
+    tree: &mut Tree,
+    unpack_budget: &mut u64,
+) -> Result<(), Fault> {
+    let mut bounded = BoundedReader {
+        inner: MultiGzDecoder::new(BufReader::new(input)),
+        bytes_left: unpack_budget,
+    };
+    let mut first_block = [0; BLOCK];
+    let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, ""))?;
+    let is_empty_tar = first_block == [0; BLOCK];
+    if len < BLOCK || !(tar::is_header(&first_block) || is_empty_tar) {
+        return Err(packing_error(
+            Code::NOT_AN_ARCHIVE,
+            "the compressed content is not a tar",
+        ));
+    }
+    tar::read(&mut first_block.chain(bounded), tree)
 }
 
 /// Checks by its first bytes that a file is an archive that [`read`] knows.
@@ -113,27 +118,27 @@ pub(super) fn fill(input: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize>
     Ok(filled)
 }
 
-/// Yields at most `left` bytes; one more is an error of kind `FileTooLarge`.
+/// Yields at most `bytes_left` bytes; one more is an error of kind `FileTooLarge`.
 #[derive(Debug)]
 pub(super) struct BoundedReader<'a, R> {
     pub inner: R,
-    pub left: &'a mut u64,
+    pub bytes_left: &'a mut u64,
 }
 
 impl<R: Read> Read for BoundedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if *self.left == 0 {
+        if *self.bytes_left == 0 {
             // Input that ends exactly at the limit is fine.
             return match self.inner.read(&mut [0])? {
                 0 => Ok(0),
                 _ => Err(io::ErrorKind::FileTooLarge.into()),
             };
         }
-        let max_len = usize::try_from(*self.left)
+        let max_len = usize::try_from(*self.bytes_left)
             .unwrap_or(usize::MAX)
             .min(buffer.len());
         let len = self.inner.read(&mut buffer[..max_len])?;
-        *self.left -= len as u64;
+        *self.bytes_left -= len as u64;
         Ok(len)
     }
 }

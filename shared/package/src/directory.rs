@@ -27,6 +27,12 @@ struct PendingDir {
     ancestors: Ancestors,
 }
 
+/// A file or directory among the tests and vendored trees, which are read last.
+struct IgnoredEntry {
+    disk_path: PathBuf,
+    tree_path: Vec<u8>,
+}
+
 /// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep
 /// that prefix, so that users can give `kong/plugins/NAME` as well as a directory around it.
 /// Returns the prefix.
@@ -54,44 +60,62 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
                 continue;
             }
             if path::is_in_ignored_dir(&path_text) {
-                ignored.push((entry.path(), tree_path));
-                continue;
-            }
-
-            let to_fault = |e| archive::read_error(&e, &path_text);
-            let mut disk_path = entry.path();
-            let mut metadata = entry.metadata().map_err(to_fault)?;
-            if metadata.is_symlink() {
-                disk_path = match dir.ancestors.follow(&disk_path).map_err(to_fault)? {
-                    Target::Inside(disk_path) => disk_path,
-                    Target::Outside(target) => {
-                        return Err(escaping_link_error(&path_text, &target.to_string_lossy()));
-                    }
-                    Target::Nowhere(target) => {
-                        tree.add_link(&tree_path, target.as_os_str().as_bytes())?;
-                        continue;
-                    }
-                };
-                metadata = fs::metadata(&disk_path).map_err(to_fault)?;
-                if metadata.is_dir() {
-                    tree.linked_dirs.insert(path_text.to_string());
-                }
-            }
-
-            if metadata.is_dir() {
-                tree.add_directory(&tree_path)?;
-                pending.push(PendingDir {
-                    ancestors: dir.ancestors.descend(disk_path.clone()),
-                    disk_path,
+                ignored.push(IgnoredEntry {
+                    disk_path: entry.path(),
                     tree_path,
                 });
-            } else {
-                read_file(&disk_path, &tree_path, &metadata, tree)?;
+                continue;
+            }
+            if let Some(subdirectory) = add_entry(&entry, &tree_path, &dir.ancestors, tree)? {
+                pending.push(subdirectory);
             }
         }
     }
     read_ignored_dirs(ignored, tree);
     Ok(String::from_utf8_lossy(&prefix).into_owned())
+}
+
+/// Adds a file, link or directory to the tree. A directory is also returned, so that the caller
+/// reads its entries later.
+fn add_entry(
+    entry: &fs::DirEntry,
+    tree_path: &[u8],
+    ancestors: &Ancestors,
+    tree: &mut Tree,
+) -> Result<Option<PendingDir>, Fault> {
+    let path_text = String::from_utf8_lossy(tree_path);
+    let to_fault = |e: io::Error| archive::read_error(&e, &path_text);
+    let mut disk_path = entry.path();
+    let mut metadata = entry.metadata().map_err(to_fault)?;
+
+    // A link that stays inside the directory is replaced by its target.
+    if metadata.is_symlink() {
+        disk_path = match ancestors.follow(&disk_path).map_err(to_fault)? {
+            Target::Inside(disk_path) => disk_path,
+            Target::Outside(target) => {
+                return Err(escaping_link_error(&path_text, &target.to_string_lossy()));
+            }
+            Target::Nowhere(target) => {
+                tree.add_link(tree_path, target.as_os_str().as_bytes())?;
+                return Ok(None);
+            }
+        };
+        metadata = fs::metadata(&disk_path).map_err(to_fault)?;
+        if metadata.is_dir() {
+            tree.linked_dirs.insert(path_text.to_string());
+        }
+    }
+
+    if !metadata.is_dir() {
+        read_file(&disk_path, tree_path, &metadata, tree)?;
+        return Ok(None);
+    }
+    tree.add_directory(tree_path)?;
+    Ok(Some(PendingDir {
+        ancestors: ancestors.descend(disk_path.clone()),
+        disk_path,
+        tree_path: tree_path.to_vec(),
+    }))
 }
 
 /// Sorted, because the file system's order must not decide which files are kept when a budget runs
@@ -107,11 +131,15 @@ fn sorted_entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Fault> {
 /// Adds the Lua files of tests and vendored trees, as far as the limits allow, because a rockspec
 /// may list some. Nothing there is an error. The deepest of these directories come first: they are
 /// more likely part of a library.
-fn read_ignored_dirs(mut pending: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
-    pending.sort_by_key(|(_, tree_path)| tree_path.iter().filter(|byte| **byte == b'/').count());
+fn read_ignored_dirs(mut pending: Vec<IgnoredEntry>, tree: &mut Tree) {
+    pending.sort_by_key(|entry| entry.tree_path.iter().filter(|byte| **byte == b'/').count());
     // Walk depth first, and give up silently after `MAX_ENTRIES` entries.
     for _ in 0..MAX_ENTRIES {
-        let Some((disk_path, tree_path)) = pending.pop() else {
+        let Some(IgnoredEntry {
+            disk_path,
+            tree_path,
+        }) = pending.pop()
+        else {
             return;
         };
         let Ok(metadata) = fs::symlink_metadata(&disk_path) else {
@@ -126,11 +154,12 @@ fn read_ignored_dirs(mut pending: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
                 .collect();
             names.retain(|name| !name.as_bytes().starts_with(b"."));
             names.sort();
-            pending.extend(
-                names
-                    .iter()
-                    .map(|name| (disk_path.join(name), join(&tree_path, name))),
-            );
+            for name in &names {
+                pending.push(IgnoredEntry {
+                    disk_path: disk_path.join(name),
+                    tree_path: join(&tree_path, name),
+                });
+            }
         } else if tree_path.ends_with(b".lua") {
             drop(read_file(&disk_path, &tree_path, &metadata, tree));
         }

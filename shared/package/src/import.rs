@@ -1,8 +1,8 @@
 //! Packs an uploaded archive on a member of the control plane, which runs no Lua.
 //!
-//! A rockspec can decide which files a release has. If one needs Lua, the import fails rather than
-//! give another digest than `kctl` would. Only a built rock is exempt: its files are already in
-//! place.
+//! A rockspec is a Lua program that can decide which files a release has. A member can read only
+//! rockspecs that assign constants. For any other, the import fails, because it might pack other
+//! files than the `kctl` command would. A built rock is exempt: its files are already in place.
 
 use std::cell::OnceCell;
 use std::io::Cursor;
@@ -58,28 +58,18 @@ pub fn import(
     let mut sources = source::find_in_archive(tree, unpack_budget, file_name, options, &evaluator);
 
     let mut warnings = Vec::new();
-    match evaluator.first_error.into_inner() {
-        Some(first_error) if is_built => {
-            warnings.push(format!(
-                "{}, so its dependencies and hooks were not read",
-                first_error.message
-            ));
-            // LuaRocks built the plugin from this rockspec, and named the file after its version.
-            // So that version counts as if the rockspec had been read.
-            if let Ok(Sources {
-                outcome: Outcome::Plugin(chosen),
-                ..
-            }) = &mut sources
-                && let Some(version) = &mut chosen.version
-            {
-                version.lists_plugin = true;
-            }
-        }
-        Some(first_error) => {
-            return Err(first_error
+    if let Some(rockspec_error) = evaluator.first_error.into_inner() {
+        if !is_built {
+            return Err(rockspec_error
                 .hint("import a built rock, from `luarocks pack NAME` or `kctl plugin pack`"));
         }
-        None => {}
+        warnings.push(format!(
+            "{}, so its dependencies and hooks were not read",
+            rockspec_error.message
+        ));
+        if let Ok(sources) = &mut sources {
+            trust_version_of_unread_rockspec(sources);
+        }
     }
 
     let sources = sources?;
@@ -111,6 +101,16 @@ pub fn import(
     );
     warnings.extend(rockspec_warnings.into_iter().map(|(_, sentence)| sentence));
     Ok(ImportedPackage { package, warnings })
+}
+
+/// Lets the version in the rockspec's file name count as if the rockspec had been read. That is
+/// safe in a built rock: LuaRocks built it from this rockspec, and named the file itself.
+fn trust_version_of_unread_rockspec(sources: &mut Sources) {
+    if let Outcome::Plugin(chosen) = &mut sources.outcome
+        && let Some(version) = &mut chosen.version
+    {
+        version.lists_plugin = true;
+    }
 }
 
 /// Whether a dependency such as `lua >= 5.1` names something that every node has.

@@ -23,6 +23,8 @@ const TABLES: [&str; 2] = [
 ];
 /// Older versions count as this one.
 const OLDEST: MajorMinor = (0, 14);
+/// The last version of a module that Kong still has.
+const NEVER_REMOVED: MajorMinor = (u16::MAX, 0);
 /// Modules that are compiled into LuaJIT and nginx, and so have no file.
 const BUILT_IN: &str = "
     _G bit coroutine debug ffi io jit jit.opt jit.profile jit.util math ndk ngx ngx.upstream os package string string.buffer
@@ -42,7 +44,9 @@ static VERSIONS_BY_MODULE: LazyLock<HashMap<&str, Vec<RangeInclusive<MajorMinor>
 /// Parses `2.8-3.3`, or `3.4-` for a module that Kong still has.
 fn parse_range(text: &str) -> Option<RangeInclusive<MajorMinor>> {
     let (from, to) = text.split_once('-')?;
-    Some(kong_major_minor(from)?..=kong_major_minor(to).unwrap_or((u16::MAX, 0)))
+    let first = kong_major_minor(from)?;
+    let last = kong_major_minor(to).unwrap_or(NEVER_REMOVED);
+    Some(first..=last)
 }
 
 /// A version of Kong, with what a node reported about it.
@@ -88,7 +92,8 @@ impl KnownKong {
     }
 
     fn has_file_for(&self, module: &str) -> bool {
-        if !self.shipped.modules.is_empty() {
+        let has_node_report = !self.shipped.modules.is_empty();
+        if has_node_report {
             return self.shipped.modules.contains(module);
         }
         let version = self.line.max(OLDEST);
@@ -111,9 +116,10 @@ impl KnownKong {
         let last_range = VERSIONS_BY_MODULE
             .get(removed_module)
             .and_then(|ranges| ranges.last());
-        first_range
-            .zip(last_range)
-            .is_some_and(|(first_range, last_range)| first_range.start() > last_range.end())
+        match (first_range, last_range) {
+            (Some(added), Some(removed)) => added.start() > removed.end(),
+            _ => false,
+        }
     }
 
     /// Whether any version in the tables has the module.

@@ -1,5 +1,6 @@
 //! Decides which files of a tree are the plugin's, and takes them out of the tree.
 //!
+//! A [`Tree`] is the in-memory copy of the directory or archive that the user wants to pack.
 //! Repositories, rocks and archives keep a plugin in many places. [`find`] has these steps:
 //!
 //! 1. [`search`] finds and runs the rockspecs; [`detect`] completes those that list no modules.
@@ -8,7 +9,8 @@
 //! 4. [`extra_modules`] finds the modules outside its directory that are installed with it.
 //!
 //! An *entry point* is a plugin's handler or schema. A *bare* plugin is a folder with an entry
-//! point that is in no `kong/plugins/NAME` and that no rockspec lists.
+//! point that is in no `kong/plugins/NAME` and that no rockspec lists. A *Lua root* is a directory
+//! on Lua's search path; the plugin is installed as `kong/plugins/NAME` below it.
 
 mod bare;
 mod candidates;
@@ -44,7 +46,8 @@ const ELF_MAGIC: &[u8] = b"\x7fELF";
 
 /// The path and content of each file.
 type Files = Vec<(String, Vec<u8>)>;
-/// (path below `kong/plugins/NAME` or a Lua root, path in the tree)
+/// Pairs of the path at which a file is installed, and its path in the tree. An example is
+/// `("handler.lua", "src/handler.lua")`.
 pub(super) type Listing = Vec<(String, String)>;
 
 /// What the user gave as the source of a plugin.
@@ -75,12 +78,12 @@ pub(super) struct ChosenPlugin {
     /// (path below a Lua root, path in the tree) of `files`.
     pub origins: Listing,
     pub extra_modules: Vec<ExtraModule>,
-    /// Paths in the tree of files that may have been meant to be part of it, including those of
-    /// `extra_modules`.
+    /// The tree paths of files outside the plugin that it may need, including `extra_modules`. The
+    /// user gets a warning for those that are not packed.
     pub nearby_files: Vec<String>,
     /// The plugin's rockspec.
     pub rockspec: Option<Rockspec>,
-    /// Only its files show that it is a plugin, so its name is a guess.
+    /// Whether it is a bare plugin, whose name had to be guessed or given by the user.
     pub is_bare: bool,
     pub version: Option<RockspecVersion>,
 }
@@ -122,17 +125,12 @@ pub(super) fn find(
     let options = query.options;
     let wanted = query.options.name.as_ref();
     let search = Search::new(&tree, query.kind);
-    if !options.allow_native
-        && let Some(file) = tree
-            .nodes
-            .keys()
-            .find(|path| search.is_searchable(path) && path::is_native_library(path))
-    {
-        return Err(native_library_error(file));
+    if !options.allow_native {
+        reject_native_libraries(&tree, &search)?;
     }
 
     let is_rockspec_given = query.rockspec.is_some() && !options.ignore_rockspec;
-    let rockspecs = load_rockspecs(&tree, &search, &mut query, lua);
+    let rockspecs = take_rockspecs(&tree, &search, &mut query, lua);
     let candidates = match rockspecs.as_slice() {
         [rockspec] if is_rockspec_given => {
             candidates::find_for_rockspec(&tree, &search, rockspec, wanted)?
@@ -150,6 +148,7 @@ pub(super) fn find(
         ));
     }
     let Some(chosen) = candidates::pick(&tree, &candidates, wanted)? else {
+        // The tree has no plugin. A broken rockspec or an inner archive may be the reason.
         return match plugin_files::find_rockspec_error(&rockspecs) {
             Some(error) => Err(error),
             None if query.kind == SourceKind::Archive => {
@@ -168,8 +167,18 @@ pub(super) fn find(
     Ok(Outcome::Plugin(Box::new(plugin)))
 }
 
-/// The rockspec that the user gave, or else those of the tree; then those of the outer archive.
-fn load_rockspecs(
+fn reject_native_libraries(tree: &Tree, search: &Search) -> Result<(), Fault> {
+    for file in tree.nodes.keys() {
+        if search.is_searchable(file) && path::is_native_library(file) {
+            return Err(native_library_error(file));
+        }
+    }
+    Ok(())
+}
+
+/// Collects the rockspecs to consider, and moves those of `query` out of it. The rockspec that the
+/// user gave replaces those of the tree. Those of the outer archive come last.
+fn take_rockspecs(
     tree: &Tree,
     search: &Search,
     query: &mut Query<'_>,
@@ -238,11 +247,44 @@ fn extract_plugin(
         files: &files,
         root,
     };
-    let (extra_modules, mut nearby_files) = extra_modules::find(&source, search, rockspec.as_ref());
+    let found = extra_modules::find(&source, search, rockspec.as_ref());
 
-    // The user is told about remaining files that may have been meant to be part of the plugin.
     let bare_dir = is_bare.then_some(base_dir.as_str());
-    for file in search.files(&tree) {
+    let mut nearby_files = find_nearby_files(&tree, search, bare_dir, other_folders);
+    nearby_files.extend(found.all_tree_paths);
+    nearby_files.sort_unstable();
+    nearby_files.dedup();
+
+    let origins = list
+        .into_iter()
+        .map(|(installed_path, tree_path)| {
+            (artifact::full_path(&plugin, &installed_path), tree_path)
+        })
+        .collect();
+    let version =
+        plugin_files::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
+    Ok(ChosenPlugin {
+        plugin,
+        files,
+        extra_modules: found.packable,
+        origins,
+        nearby_files,
+        rockspec,
+        is_bare,
+        version,
+    })
+}
+
+/// Lists the files that remain in the tree although the plugin may need them. `bare_dir` is the
+/// folder of a bare plugin, and `other_folders` are those of the tree's other plugins.
+fn find_nearby_files(
+    tree: &Tree,
+    search: &Search,
+    bare_dir: Option<&str>,
+    other_folders: &[&str],
+) -> Vec<String> {
+    let mut nearby_files = Vec::new();
+    for file in search.files(tree) {
         let is_of_other_plugin = other_folders
             .iter()
             .any(|folder| search::is_at_or_above(folder, file));
@@ -250,25 +292,7 @@ fn extract_plugin(
             nearby_files.push(file.to_owned());
         }
     }
-    nearby_files.sort_unstable();
-    nearby_files.dedup();
-
-    let origins = list
-        .into_iter()
-        .map(|(rest, from)| (artifact::full_path(&plugin, &rest), from))
-        .collect();
-    let version =
-        plugin_files::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
-    Ok(ChosenPlugin {
-        plugin,
-        files,
-        extra_modules,
-        origins,
-        nearby_files,
-        rockspec,
-        is_bare,
-        version,
-    })
+    nearby_files
 }
 
 /// Names the bare plugin in `folder` after its code, or the directories and rockspecs around it.
@@ -348,13 +372,13 @@ pub(super) fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
 fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
     let mut files: Files = Vec::new();
     let mut index_by_path: BTreeMap<&String, usize> = BTreeMap::new();
-    for (rest, path) in list {
+    for (installed_path, path) in list {
         let bytes = match index_by_path.get(path) {
             Some(&index) => files[index].1.clone(),
             None => take_file(tree, path)?,
         };
         index_by_path.entry(path).or_insert(files.len());
-        files.push((rest.clone(), bytes));
+        files.push((installed_path.clone(), bytes));
     }
     Ok(files)
 }

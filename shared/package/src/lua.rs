@@ -32,10 +32,20 @@ pub(super) struct Assignment {
     pub value: Option<String>,
     /// How many table constructors are around it.
     pub depth: usize,
-    /// The id of the table constructor that it is directly in; 0 for none.
-    pub table: usize,
+    /// The table constructor that it is directly in, if any.
+    pub table: Option<TableId>,
     /// Whether it has the form `X.KEY = …` or `X["KEY"] = …`.
-    pub member: bool,
+    pub is_member: bool,
+}
+
+/// Identifies a table constructor by the index of its `{` among the tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TableId(usize);
+
+/// The left side of an [`Assignment`].
+struct AssignmentTarget {
+    key: String,
+    is_member: bool,
 }
 
 /// A call of `require`.
@@ -70,7 +80,7 @@ pub struct Scan {
     pub requires: Vec<Require>,
     /// Every use of one of [`WATCHED_FUNCTIONS`] that is not a field of something else.
     pub mentions: Vec<Mention>,
-    /// Every dictionary of nginx whose name is a constant.
+    /// Every use of `ngx.shared.NAME` in which the name is a constant.
     pub dicts: Vec<Mention>,
 }
 
@@ -122,7 +132,7 @@ impl Scan {
     /// as a member of something.
     pub fn field(&self, key: &str) -> Option<&str> {
         let fields = self.assignments.iter().filter(|assignment| {
-            assignment.key == key && (assignment.member || assignment.depth > 0)
+            assignment.key == key && (assignment.is_member || assignment.depth > 0)
         });
         fields
             .filter_map(|assignment| Some((assignment.depth, assignment.value.as_deref()?)))
@@ -130,11 +140,11 @@ impl Scan {
             .map(|(_, v)| v)
     }
 
-    /// Whether something is assigned to `key` in that table constructor.
-    pub fn has(&self, table: usize, key: &str) -> bool {
+    /// Whether the table constructor that contains `field` also assigns something to `key`.
+    pub(super) fn has_sibling(&self, field: &Assignment, key: &str) -> bool {
         self.assignments
             .iter()
-            .any(|assignment| assignment.table == table && assignment.key == key)
+            .any(|assignment| assignment.table == field.table && assignment.key == key)
     }
 }
 
@@ -145,8 +155,8 @@ struct Scanner<'a> {
     scan: Scan,
     /// The variables that hold a constant string.
     constants: BTreeMap<String, String>,
-    /// The ids of the table constructors around the current token; see [`Assignment::table`].
-    open_tables: Vec<usize>,
+    /// The table constructors around the current token, outermost first.
+    open_tables: Vec<TableId>,
     /// Local names of `ngx.shared`.
     shared_aliases: Vec<&'a str>,
     blocks: Blocks,
@@ -157,8 +167,7 @@ impl Scanner<'_> {
         let tokens = self.tokens;
         self.blocks.follow(&tokens[..=at]);
         match &tokens[at] {
-            // A table's id is the position of its brace, counted from 1 because 0 means no table.
-            Token::Sign(b'{') => self.open_tables.push(at + 1),
+            Token::Sign(b'{') => self.open_tables.push(TableId(at)),
             Token::Sign(b'}') => {
                 self.open_tables.pop();
             }
@@ -190,7 +199,9 @@ impl Scanner<'_> {
 
     fn visit_assignment(&mut self, at: usize) {
         let tokens = self.tokens;
-        let Some((key, member)) = read_assignment_key(tokens, at, &self.constants) else {
+        let Some(AssignmentTarget { key, is_member }) =
+            read_assignment_target(tokens, at, &self.constants)
+        else {
             return;
         };
         let is_in_table = !self.open_tables.is_empty();
@@ -206,7 +217,7 @@ impl Scanner<'_> {
 
         // Remember plain variables, because later expressions may use them.
         if !is_in_table
-            && !member
+            && !is_member
             && let Some(value) = &value
         {
             self.constants.insert(key.clone(), value.clone());
@@ -215,8 +226,8 @@ impl Scanner<'_> {
             key,
             value,
             depth: self.open_tables.len(),
-            table: self.open_tables.last().copied().unwrap_or(0),
-            member,
+            table: self.open_tables.last().copied(),
+            is_member,
         });
     }
 }
@@ -229,56 +240,52 @@ fn read_require(
     constants: &BTreeMap<String, String>,
     blocks: &Blocks,
 ) -> Option<Require> {
-    let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
-    let name_before = |n: usize| match before(n) {
-        Some(Token::Name(name)) => *name,
-        _ => "",
-    };
-    let conditional = blocks.is_in_if() || name_before(1) == "and";
-    let deferred = blocks.function().is_some();
+    let previous = tokens[..at].last();
     // `x.require` is not the global function.
-    if matches!(before(1), Some(Token::Sign(b'.' | b':'))) {
+    if matches!(previous, Some(Token::Sign(b'.' | b':'))) {
         return None;
     }
 
-    let to_module_name = |(text, _): (String, usize)| text.replace('/', ".");
-    let is_pcall_argument =
-        before(1) == Some(&Token::Sign(b'(')) && matches!(name_before(2), "pcall" | "xpcall");
-    if is_pcall_argument && tokens.get(at + 1) == Some(&Token::Sign(b',')) {
-        // xpcall takes its handler before the module.
-        let from = if name_before(2) == "pcall" {
-            at + 2
-        } else {
-            at + 4
-        };
-        let module = read_constant(tokens, from, constants).map(to_module_name);
-        return Some(Require {
-            module,
-            line,
-            optional: true,
-            conditional,
-            deferred,
-        });
-    }
-
-    // `a or require "b"` can go on without the module, too.
-    let is_guarded = name_before(1) == "or" || blocks.function() == Some(Block::Protected);
-    let module = match tokens.get(at + 1)? {
-        Token::Sign(b'(') => read_constant(tokens, at + 2, constants)
-            .filter(|(_, next)| tokens.get(*next) == Some(&Token::Sign(b')'))),
-        Token::Text(_) => read_constant(tokens, at + 1, constants),
-        _ => return None,
+    let pcall_argument = find_pcall_module_argument(tokens, at);
+    let module = if let Some(argument) = pcall_argument {
+        read_constant(tokens, argument, constants)
+    } else {
+        match tokens.get(at + 1)? {
+            // `require("a")`. The constant must be the whole argument.
+            Token::Sign(b'(') => read_constant(tokens, at + 2, constants)
+                .filter(|(_, end)| tokens.get(*end) == Some(&Token::Sign(b')'))),
+            // `require "a"`
+            Token::Text(_) => read_constant(tokens, at + 1, constants),
+            _ => return None,
+        }
     };
+
+    let is_in_pcall = pcall_argument.is_some() || blocks.function() == Some(Block::Protected);
+    // `a or require "b"` can go on without the module, too.
+    let is_fallback = previous == Some(&Token::Name("or"));
     Some(Require {
-        module: module.map(to_module_name),
+        module: module.map(|(name, _end)| name.replace('/', ".")),
         line,
-        optional: is_guarded,
-        conditional,
-        deferred,
+        optional: is_in_pcall || is_fallback,
+        conditional: blocks.is_in_if() || previous == Some(&Token::Name("and")),
+        deferred: blocks.function().is_some(),
     })
 }
 
-/// The one of [`WATCHED_FUNCTIONS`] that begins at `at`.
+/// Returns the index of MODULE if the `require` at `at` is part of `pcall(require, MODULE)` or
+/// `xpcall(require, handler, MODULE)`.
+fn find_pcall_module_argument(tokens: &[Token<'_>], at: usize) -> Option<usize> {
+    if tokens.get(at + 1) != Some(&Token::Sign(b',')) {
+        return None;
+    }
+    match &tokens[..at] {
+        [.., Token::Name("pcall"), Token::Sign(b'(')] => Some(at + 2),
+        [.., Token::Name("xpcall"), Token::Sign(b'(')] => Some(at + 4),
+        _ => None,
+    }
+}
+
+/// Returns a mention if the `name` at `at` begins one of the [`WATCHED_FUNCTIONS`].
 fn read_mention(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option<Mention> {
     // `x.load`, `x:load` and `function load` are not the global function.
     if matches!(
@@ -288,18 +295,17 @@ fn read_mention(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Opt
         return None;
     }
 
-    let member = match (tokens.get(at + 1), tokens.get(at + 2)) {
-        (Some(Token::Sign(b'.')), Some(Token::Name(member))) => Some(*member),
-        _ => None,
+    let full = match &tokens[at + 1..] {
+        [Token::Sign(b'.'), Token::Name(member), ..] => format!("{name}.{member}"),
+        _ => name.to_owned(),
     };
-    let full = member.map_or(name.to_owned(), |m| format!("{name}.{m}"));
     // A table field or a local variable of that name is not the global function.
     let is_assigned = tokens.get(at + 1) == Some(&Token::Assign);
     (!is_assigned && WATCHED_FUNCTIONS.contains(&full.as_str()))
         .then_some(Mention { name: full, line })
 }
 
-/// Where an expression that is `ngx.shared` ends, if one begins at `at`.
+/// If `ngx.shared` or an alias of it begins at `at`, returns the index of the token after it.
 fn find_ngx_shared_end(tokens: &[Token<'_>], at: usize, aliases: &[&str]) -> Option<usize> {
     if matches!(tokens[..at].last(), Some(Token::Sign(b'.' | b':'))) {
         return None;
@@ -316,7 +322,7 @@ fn find_ngx_shared_end(tokens: &[Token<'_>], at: usize, aliases: &[&str]) -> Opt
     }
 }
 
-/// The dictionary that is taken out of `ngx.shared`, which ends at `at`.
+/// Reads the `.NAME` or `["NAME"]` at `at`, which follows `ngx.shared`.
 fn read_dict_name(
     tokens: &[Token<'_>],
     at: usize,
@@ -332,16 +338,17 @@ fn read_dict_name(
     }
 }
 
-/// The name that `ngx.shared`, from `at` to `end`, is assigned to as a whole.
+/// Returns the NAME of `NAME = ngx.shared`. The tokens `at..end` are the `ngx.shared`.
 fn read_alias<'a>(tokens: &[Token<'a>], at: usize, end: usize) -> Option<&'a str> {
-    let Token::Name(name) = tokens.get(at.checked_sub(2)?)? else {
+    let [.., Token::Name(name), Token::Assign] = &tokens[..at] else {
         return None;
     };
     let is_whole_value = !matches!(tokens.get(end), Some(Token::Sign(b'.' | b'[' | b':')));
-    (is_whole_value && tokens.get(at - 1) == Some(&Token::Assign)).then_some(*name)
+    is_whole_value.then_some(*name)
 }
 
-/// A constant string expression at `at`, and where it ends.
+/// Evaluates string literals and known constants that are joined by `..`, starting at `at`.
+/// Returns the text, and the index of the token after the expression.
 fn read_constant(
     tokens: &[Token<'_>],
     mut at: usize,
@@ -375,17 +382,20 @@ fn can_end_expression(next: Option<&Token<'_>>) -> bool {
     }
 }
 
-/// The key that the `=` at `at` assigns to, and whether it is a member (`X.KEY`, `X["KEY"]`).
-fn read_assignment_key(
+/// Reads backwards from the `=` at `at`: `KEY`, `X.KEY`, `["KEY"]` or `X["KEY"]`.
+fn read_assignment_target(
     tokens: &[Token<'_>],
     at: usize,
     constants: &BTreeMap<String, String>,
-) -> Option<(String, bool)> {
+) -> Option<AssignmentTarget> {
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
     match before(1)? {
         Token::Name(name) => {
             let is_member = before(2) == Some(&Token::Sign(b'.'));
-            Some(((*name).to_owned(), is_member))
+            Some(AssignmentTarget {
+                key: (*name).to_owned(),
+                is_member,
+            })
         }
         Token::Sign(b']') => {
             const MAX_KEY_TOKENS: usize = 16;
@@ -399,7 +409,7 @@ fn read_assignment_key(
                 before(bracket_distance + 1),
                 Some(Token::Name(_) | Token::Sign(b']' | b')'))
             );
-            fills_brackets.then_some((key, is_member))
+            fills_brackets.then_some(AssignmentTarget { key, is_member })
         }
         _ => None,
     }

@@ -94,9 +94,12 @@ fn looks_like_version(text: &str) -> bool {
 /// files' directory, of the directory around everything, and of the given file or directory;
 /// nearest first.
 ///
-/// Takes the first of these that gives a name: the name under which the code requires its own
-/// modules; a name like `kong-plugin-NAME`; the name in the schema (Kong accepts any name there);
-/// the directory.
+/// The first valid name of these wins:
+///
+/// 1. NAME, if the code requires its own modules as `kong.plugins.NAME.…`.
+/// 2. NAME, if a directory or rock is called `kong-plugin-NAME`.
+/// 3. The name in the schema. It is less certain, because Kong accepts any name there.
+/// 4. The name of a directory.
 pub(super) fn guess_name(
     dir_names: &[&str],
     rockspecs: &[&Rockspec],
@@ -116,10 +119,11 @@ pub(super) fn guess_name(
     candidates.extend(name_from_requires(files));
     candidates.extend(prefixed_names.map(str::to_owned));
     candidates.extend(schema_name(files));
-    // Mirrors call a copy OWNER+REPOSITORY.
-    candidates.extend(
-        dir_names.map(|name| without_version(name.rsplit('+').next().unwrap_or(name)).to_owned()),
-    );
+    for dir_name in dir_names {
+        // A mirror of a repository may be in a directory called `OWNER+REPOSITORY`.
+        let repository = dir_name.rsplit('+').next().unwrap_or(dir_name);
+        candidates.push(without_version(repository).to_owned());
+    }
 
     // Only invalid syntax moves on to the next candidate. A reserved or bundled name is an error.
     for candidate in &candidates {
@@ -196,11 +200,11 @@ pub(super) fn schema_name(files: &[(String, Vec<u8>)]) -> Option<String> {
         .iter()
         .find_map(|p| content(files, p))?;
     let scan = Scan::of(source);
-    let name_fields = scan
-        .assignments
+    scan.assignments
         .iter()
-        .filter(|a| a.key == "name" && a.depth == 1 && scan.has(a.table, "fields"));
-    name_fields.filter_map(|a| a.value.clone()).next()
+        .filter(|field| field.key == "name" && field.depth == 1)
+        .filter(|field| scan.has_sibling(field, "fields"))
+        .find_map(|field| field.value.clone())
 }
 
 #[cfg(test)]

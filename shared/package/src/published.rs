@@ -15,7 +15,7 @@ use kctl_shared::fault::Fault;
 use super::error::{packing_error, quote_name};
 use super::layout::{ENTRY_POINTS, Listing, Search, SourceKind, plugin_of_entry_point, too_large};
 use super::limits::MAX_UNPACKED;
-use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
+use super::rockspec::{COPIED_LUA_DIR, Evaluator, Rockspec, RockspecFile, version_key};
 use super::tree::{Body, Node, Tree};
 use super::{archive, directory, path};
 
@@ -90,7 +90,7 @@ impl RockContents {
 /// # Errors
 /// Those of reading an archive or a directory.
 pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, Fault> {
-    let tree = read_tree(source)?.0;
+    let (tree, _unpack_budget) = read_tree(source)?;
     let found = nearest_rockspec(&tree);
     Ok(found.map(|(path, text)| (path::file_name(path).to_owned(), text.to_vec())))
 }
@@ -125,26 +125,7 @@ pub(super) fn open(
         _ => return Ok((tree, Some(rockspec))),
     };
 
-    if [".bz2", ".xz", ".zst"]
-        .iter()
-        .any(|ending| sources.ends_with(ending))
-    {
-        return Err(Fault::new(
-            Code::NOT_AN_ARCHIVE,
-            format!("kctl cannot unpack its sources {}", quote_name(&sources)),
-        )
-        .hint("build it with `luarocks build --pack-binary-rock`, and name that file"));
-    }
-    if path::is_archive(&sources) {
-        match tree.nodes.remove(&sources) {
-            Some(Node::File(Body::Kept(bytes))) => {
-                tree = Tree::new();
-                archive::read(Cursor::new(bytes), &mut tree, &mut unpack_budget)?;
-            }
-            Some(Node::File(Body::OverLimit(size))) => return Err(too_large(&sources, size)),
-            _ => {}
-        }
-    }
+    unpack_inner_archive(&mut tree, &sources, &mut unpack_budget)?;
 
     // The rockspec's paths are relative to the unpacked sources, not to its own directory.
     if let Ok(spec) = &mut rockspec.parsed {
@@ -156,6 +137,36 @@ pub(super) fn open(
         }
     }
     Ok((tree, Some(rockspec)))
+}
+
+/// If the entry `sources` is an archive, replaces the whole tree by the content of that archive.
+fn unpack_inner_archive(
+    tree: &mut Tree,
+    sources: &str,
+    unpack_budget: &mut u64,
+) -> Result<(), Fault> {
+    let is_unsupported = [".bz2", ".xz", ".zst"]
+        .iter()
+        .any(|ending| sources.ends_with(ending));
+    if is_unsupported {
+        return Err(Fault::new(
+            Code::NOT_AN_ARCHIVE,
+            format!("kctl cannot unpack its sources {}", quote_name(sources)),
+        )
+        .hint("build it with `luarocks build --pack-binary-rock`, and name that file"));
+    }
+    if !path::is_archive(sources) {
+        return Ok(());
+    }
+
+    match tree.nodes.remove(sources) {
+        Some(Node::File(Body::Kept(bytes))) => {
+            *tree = Tree::new();
+            archive::read(Cursor::new(bytes), tree, unpack_budget)
+        }
+        Some(Node::File(Body::OverLimit(size))) => Err(too_large(sources, size)),
+        _ => Ok(()),
+    }
 }
 
 /// The files and directories at the top, without rockspecs.
@@ -222,7 +233,8 @@ fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
     }
 }
 
-/// (module, file below `root`) for a rockspec that lists no modules.
+/// Finds the modules of a rockspec that lists none. Returns each module's name and its file below
+/// `root`, such as `("resty.jwt", "lib/resty/jwt.lua")`.
 fn detect_modules(tree: &Tree, root: &str) -> Vec<(String, String)> {
     let root = if root.is_empty() {
         String::new()
@@ -334,8 +346,8 @@ fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
         }
     }
 
-    // `lua/` stands for `copy_directories = { "lua" }`.
-    let copies_lua_dir = spec.unnamed_files.iter().any(|file| file == "lua/");
+    // With `copy_directories = { "lua" }`, all files of that directory are installed too.
+    let copies_lua_dir = spec.unnamed_files.iter().any(|file| file == COPIED_LUA_DIR);
     if copies_lua_dir && let Some(dir) = spec.resolve_path(&spec.dir, "lua") {
         listing.extend(list_files_below(tree, &format!("{dir}/")));
     }

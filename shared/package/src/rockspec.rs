@@ -21,6 +21,9 @@ use super::{naming, path};
 pub use info::{RockSource, RockspecInfo};
 pub use value::{Key, RockspecGlobals, Value};
 
+/// Marks in [`Rockspec::unnamed_files`] that the rockspec has `copy_directories = { "lua" }`.
+pub(super) const COPIED_LUA_DIR: &str = "lua/";
+
 /// Runs a rockspec in an empty environment, with limited time and memory.
 pub trait Evaluator {
     /// Runs the source; `name` is what Lua calls it in its messages.
@@ -54,10 +57,10 @@ pub(super) struct Rockspec {
     pub package: String,
     /// `VERSION-REVISION`.
     pub version: String,
-    /// (module with `.` between its parts, its Lua file relative to the sources)
+    /// Each module's name and source file, such as `("kong.plugins.x.handler", "src/handler.lua")`.
     pub modules: Vec<(String, String)>,
     /// Other files that LuaRocks puts on the Lua path: those of `install.lua` without a module
-    /// name, or not in Lua. `lua/` stands for that directory.
+    /// name, or not in Lua. It may also contain [`COPIED_LUA_DIR`].
     pub unnamed_files: Vec<String>,
     /// It lists no modules, so LuaRocks finds them by itself.
     pub autodetects_modules: bool,
@@ -67,7 +70,7 @@ pub(super) struct Rockspec {
     pub dependencies: Vec<String>,
     /// The directory of the sources within their archive, if the rockspec names it.
     pub source_dir: Option<String>,
-    /// Why kctl cannot follow it: it needs commands to be run.
+    /// Set if the rockspec's build or hooks run commands, which kctl never does.
     pub refusal: Option<Fault>,
     /// Harmless mistakes: (rule, sentence).
     pub warnings: Vec<(Code, String)>,
@@ -133,17 +136,21 @@ impl Rockspec {
                 .map(str::to_owned),
             ..Self::default()
         };
-        spec.check_file_name()?;
+        if let Some(warning) = spec.check_file_name()? {
+            spec.warnings
+                .push((Code::ROCKSPEC_VERSION_MISMATCH, warning));
+        }
         modules::read(&mut spec, globals);
         Ok(spec)
     }
 
     /// Checks that the file is named after its package and version, as LuaRocks requires.
-    fn check_file_name(&mut self) -> Result<(), Fault> {
+    /// Returns a warning for a harmless mismatch.
+    fn check_file_name(&self) -> Result<Option<String>, Fault> {
         let package = self.package.to_lowercase();
         let version = &self.version;
         if self.stem == "rockspec" || self.stem == format!("{package}-{version}") {
-            return Ok(());
+            return Ok(None);
         }
         let message = format!(
             "{} contains {package} {version}, \
@@ -156,9 +163,7 @@ impl Rockspec {
         let short_stem = strip_kong_prefix(&stem);
         let short_package = strip_kong_prefix(&package);
         if short_stem == short_package || short_stem.starts_with(&format!("{short_package}-")) {
-            self.warnings
-                .push((Code::ROCKSPEC_VERSION_MISMATCH, message));
-            return Ok(());
+            return Ok(Some(message));
         }
         Err(packing_error(Code::ROCKSPEC_NAME_MISMATCH, message))
     }
@@ -180,7 +185,8 @@ impl Rockspec {
         self.files(plugin).next().is_some()
     }
 
-    /// (path below `kong/plugins/NAME`, file relative to the sources) of one plugin's modules.
+    /// Lists one plugin's modules as pairs of the path below `kong/plugins/NAME` and the source
+    /// file, such as `("handler.lua", "src/handler.lua")`.
     pub fn files<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = (String, &'a str)> {
         let plugin_dir = format!("kong/plugins/{plugin}/");
         self.installed_modules().filter_map(move |(path, file)| {
@@ -188,8 +194,8 @@ impl Rockspec {
         })
     }
 
-    /// (path below a Lua root, file relative to the sources) of all modules, as LuaRocks places
-    /// them: init.lua keeps its name.
+    /// Lists all modules as pairs of the path where LuaRocks installs them and the source file. The
+    /// module `a.b` goes to `a/b.lua`, or to `a/b/init.lua` if its source is called init.lua.
     pub fn installed_modules(&self) -> impl Iterator<Item = (String, &str)> {
         self.modules.iter().map(|(module, file)| {
             let path = module.replace('.', "/");

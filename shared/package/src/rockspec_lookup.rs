@@ -61,10 +61,8 @@ fn read(file: &Path, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
 fn find_source_dir(rockspec_dir: &Path, rockspec: &Rockspec) -> Option<PathBuf> {
     let entry_files = entry_point_files(rockspec);
     if entry_files.is_empty() {
-        // Without a file to look for, only a folder such as `rockspecs/` points to its parent.
-        let mut entries = fs::read_dir(rockspec_dir).ok()?.flatten();
-        let has_only_rockspecs = entries.all(|entry| is_rockspec(&entry.path()));
-        if has_only_rockspecs && rockspec_dir.file_name()?.to_string_lossy().contains("rock") {
+        // The rockspec names no file to look for, so only its folder can give a hint.
+        if is_rockspec_folder(rockspec_dir) {
             return rockspec_dir.parent().map(Path::to_path_buf);
         }
         return None;
@@ -87,6 +85,16 @@ fn entry_point_files(rockspec: &Rockspec) -> Vec<&str> {
         .filter(|(path, _)| ENTRY_POINTS.contains(&path.as_str()))
         .map(|(_, file)| file)
         .collect()
+}
+
+/// Whether a directory has a name like `rockspecs` and contains nothing else.
+fn is_rockspec_folder(dir: &Path) -> bool {
+    let Ok(entries) = fs::read_dir(dir) else {
+        return false;
+    };
+    let has_only_rockspecs = entries.flatten().all(|entry| is_rockspec(&entry.path()));
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    has_only_rockspecs && name.contains("rock")
 }
 
 fn is_rockspec(path: &Path) -> bool {
@@ -152,6 +160,7 @@ fn find_plugin_of_file(
             .iter()
             .any(|root| is_same_file(&format!("{root}{lua_path}")))
     {
+        // The NAME in `kong/plugins/NAME/handler.lua`.
         return lua_path.split('/').nth(2).map(str::to_owned);
     }
     None

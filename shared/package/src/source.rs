@@ -3,6 +3,10 @@
 //!
 //! Reading is the slow step. It needs neither the version nor the Kongs that will load the plugin,
 //! so a command can start it before it knows them.
+//!
+//! Reading copies a directory or archive into a [`Tree`] in memory, and [`layout`] finds the plugin
+//! in it. Packing chooses the version and the *extra modules*: Lua files outside the plugin's
+//! directory that are installed with it.
 
 use std::cmp::Ordering;
 use std::fs::{self, File};
@@ -208,7 +212,7 @@ fn read_directory(
     }
     Ok(Sources {
         outcome,
-        hints: VersionHints::ParentRockspec(parent_version),
+        hints: parent_version.map_or(VersionHints::Unknown, VersionHints::ParentRockspec),
     })
 }
 
@@ -258,7 +262,7 @@ pub(super) fn find_in_archive(
     };
     Ok(Sources {
         outcome,
-        hints: VersionHints::RockFileName(rock_version),
+        hints: rock_version.map_or(VersionHints::Unknown, VersionHints::RockFileName),
     })
 }
 
@@ -298,12 +302,14 @@ enum VersionHints {
     /// The user gave a rockspec. Its version counts, whatever the handler says.
     GivenRockspec,
     /// The version in a rockspec above the given directory.
-    ParentRockspec(Option<String>),
+    ParentRockspec(String),
     /// The version in the rock's file name.
-    RockFileName(Option<String>),
+    RockFileName(String),
+    Unknown,
 }
 
-/// The contents of a rockspec above the directory, unless one inside it lists the plugin.
+/// Looks for the plugin's rockspec in the directories above `dir`, unless a rockspec inside `dir`
+/// lists the plugin. `prefix` is the path of `dir` in the tree, such as `kong/plugins`.
 fn find_parent_rockspec(
     dir: &Path,
     prefix: &str,
@@ -336,13 +342,11 @@ fn choose_version(
 ) -> Option<String> {
     match (hints, rockspec) {
         (VersionHints::GivenRockspec, Some(rockspec)) => Some(rockspec.version),
-        (VersionHints::ParentRockspec(Some(parent_version)), _) => {
-            Some(newer_of(code, parent_version))
-        }
+        (VersionHints::ParentRockspec(parent_version), _) => Some(newer_of(code, parent_version)),
         (_, Some(rockspec)) if rockspec.lists_plugin => Some(newer_of(code, rockspec.version)),
         // This rockspec is only nearby, and may not be the plugin's.
         (_, Some(rockspec)) => code.or(Some(rockspec.version)),
-        (VersionHints::RockFileName(rock_version), None) => code.or(rock_version),
+        (VersionHints::RockFileName(rock_version), None) => code.or(Some(rock_version)),
         (_, None) => code,
     }
 }
@@ -403,12 +407,13 @@ impl Sources {
             ..
         } = require_single_plugin(self.outcome)?;
 
+        // A copy of a module that Kong ships would shadow Kong's own, so it is left out.
         extra_modules.retain(|module| {
             options.allow_shadow || !extras::is_in_every_kong(&module.path, &options.kongs)
         });
         let left_out = nearby_files
             .into_iter()
-            .filter(|path| extra_modules.iter().all(|module| module.from != *path));
+            .filter(|path| extra_modules.iter().all(|module| module.tree_path != *path));
         let mut package = Package {
             left_out: left_out.take(MAX_LEFT_OUT).collect(),
             ..Package::new(plugin, files)?
@@ -418,7 +423,7 @@ impl Sources {
 
         let origins = extra_modules
             .iter()
-            .map(|module| (module.path.clone(), module.from.clone()))
+            .map(|module| (module.path.clone(), module.tree_path.clone()))
             .chain(origins)
             .collect();
         if !extra_modules.is_empty() {

@@ -42,9 +42,9 @@ pub(super) fn is_header(block: &[u8]) -> bool {
         .is_ok_and(|c| c == sum)
 }
 
-/// What extended headers said about the entry that follows.
+/// The fields that extended headers (pax or GNU) set for the next entry, such as a long path.
 #[derive(Debug, Default)]
-struct Extension {
+struct Overrides {
     path: Option<Vec<u8>>,
     target: Option<Vec<u8>>,
     size: Option<u64>,
@@ -54,7 +54,7 @@ struct Extension {
 
 /// Reads to the end of the input: only padding may follow the archive.
 pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
-    let mut extension = Extension::default();
+    let mut overrides = Overrides::default();
     let mut block = [0; BLOCK];
     loop {
         match fill(input, &mut block).map_err(|e| read_error(&e, ""))? {
@@ -64,7 +64,7 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
         }
 
         if block == [0; BLOCK] {
-            return if extension.is_pending {
+            return if overrides.is_pending {
                 Err(corrupt("an extended header belongs to no file"))
             } else {
                 expect_only_zeros(input)
@@ -79,32 +79,26 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
             .entry_size()
             .map_err(|_| corrupt("a header has no valid size"))?;
         match header.entry_type() {
-            EntryType::XHeader => {
-                apply_pax_header(&read_extended_header(input, size)?, &mut extension)?
-            }
             EntryType::XGlobalHeader => check_global_header(&read_extended_header(input, size)?)?,
-            EntryType::GNULongName => set_once(
-                &mut extension.path,
-                strip_trailing_nul(read_extended_header(input, size)?),
-            )?,
-            EntryType::GNULongLink => set_once(
-                &mut extension.target,
-                strip_trailing_nul(read_extended_header(input, size)?),
-            )?,
+            EntryType::XHeader => {
+                apply_pax_header(&read_extended_header(input, size)?, &mut overrides)?;
+                overrides.is_pending = true;
+            }
+            EntryType::GNULongName => {
+                let path = strip_trailing_nul(read_extended_header(input, size)?);
+                set_once(&mut overrides.path, path)?;
+                overrides.is_pending = true;
+            }
+            EntryType::GNULongLink => {
+                let target = strip_trailing_nul(read_extended_header(input, size)?);
+                set_once(&mut overrides.target, target)?;
+                overrides.is_pending = true;
+            }
             kind => {
-                read_entry(
-                    input,
-                    header,
-                    kind,
-                    size,
-                    std::mem::take(&mut extension),
-                    tree,
-                )?;
-                continue;
+                read_entry(input, header, kind, size, overrides, tree)?;
+                overrides = Overrides::default();
             }
         }
-        // This was an extended header. All but the global one describe the next entry.
-        extension.is_pending |= header.entry_type() != EntryType::XGlobalHeader;
     }
 }
 
@@ -128,16 +122,16 @@ fn read_entry(
     header: &Header,
     kind: EntryType,
     size: u64,
-    extension: Extension,
+    overrides: Overrides,
     tree: &mut Tree,
 ) -> Result<(), Fault> {
-    let path = match extension.path {
+    let path = match overrides.path {
         Some(path) => path,
         None => read_name(header)?,
     };
 
     let quoted_path = || quote_name(&String::from_utf8_lossy(&path));
-    if extension.size.is_some_and(|s| s != size) {
+    if overrides.size.is_some_and(|s| s != size) {
         return Err(corrupt(format!("{} has two sizes", quoted_path())));
     }
     let mode = header
@@ -167,21 +161,9 @@ fn read_entry(
 
     match kind {
         _ if is_directory => tree.add_directory(&path),
-        EntryType::Regular | EntryType::Continuous => {
-            if size > MAX_UNPACKED {
-                return Err(too_large());
-            }
-            if tree.add_file(&path, size, &mut input.take(size))? < size {
-                return Err(truncated(&quoted_path()));
-            }
-            let padding_len = super::artifact::padding(size);
-            match fill(input, &mut [0; BLOCK][..padding_len]).map_err(|e| read_error(&e, ""))? {
-                n if n == padding_len => Ok(()),
-                _ => Err(truncated(&quoted_path())),
-            }
-        }
+        EntryType::Regular | EntryType::Continuous => read_file(input, &path, size, tree),
         EntryType::Symlink => {
-            let target = match extension.target {
+            let target = match overrides.target {
                 Some(target) => target,
                 None => header
                     .link_name_bytes()
@@ -204,8 +186,28 @@ fn read_entry(
     }
 }
 
-/// The name of a header without extension. Bytes behind a NUL would be seen by some readers and not
-/// by others.
+/// Adds a file's content to the tree, and skips the padding up to the next block.
+fn read_file(input: &mut dyn Read, path: &[u8], size: u64, tree: &mut Tree) -> Result<(), Fault> {
+    let ends_early = || truncated(&quote_name(&String::from_utf8_lossy(path)));
+    if size > MAX_UNPACKED {
+        return Err(too_large());
+    }
+    let bytes_read = tree.add_file(path, size, &mut input.take(size))?;
+    if bytes_read < size {
+        return Err(ends_early());
+    }
+
+    let padding_len = super::artifact::padding(size);
+    let padding_read =
+        fill(input, &mut [0; BLOCK][..padding_len]).map_err(|e| read_error(&e, ""))?;
+    if padding_read < padding_len {
+        return Err(ends_early());
+    }
+    Ok(())
+}
+
+/// Reads the path from the header itself. Rejects bytes after a NUL, because tar readers disagree
+/// on whether they belong to the path.
 fn read_name(header: &Header) -> Result<Vec<u8>, Fault> {
     let field = &header.as_old().name;
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
@@ -285,16 +287,16 @@ fn reject_sparse(key: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-fn apply_pax_header(bytes: &[u8], extension: &mut Extension) -> Result<(), Fault> {
+fn apply_pax_header(bytes: &[u8], overrides: &mut Overrides) -> Result<(), Fault> {
     for (key, value) in parse_pax_records(bytes)? {
         reject_sparse(key)?;
         match key {
-            b"path" => set_once(&mut extension.path, value.to_vec())?,
-            b"linkpath" => set_once(&mut extension.target, value.to_vec())?,
+            b"path" => set_once(&mut overrides.path, value.to_vec())?,
+            b"linkpath" => set_once(&mut overrides.target, value.to_vec())?,
             b"size" => {
                 let size = std::str::from_utf8(value).ok().and_then(|n| n.parse().ok());
                 set_once(
-                    &mut extension.size,
+                    &mut overrides.size,
                     size.ok_or_else(|| corrupt("an extended header has no valid size"))?,
                 )?;
             }

@@ -185,35 +185,12 @@ impl Tree {
             self.bytes_left[category as usize].min(category.max_file_bytes())
         });
 
-        let mut bytes = Vec::new();
-        let mut is_within_limit = category.is_some() && size <= max_bytes;
-        if is_within_limit {
-            bytes.reserve_exact(usize::try_from(size).unwrap_or(0));
-        }
-
-        // `size` is only what the source claims, so the limit is checked again while reading.
-        let mut buffer = vec![0; BUFFER];
-        let mut bytes_read = 0;
-        loop {
-            let n = content
-                .read(&mut buffer)
-                .map_err(|e| archive::read_error(&e, &path))?;
-            if n == 0 {
-                break;
-            }
-            bytes_read += n as u64;
-            is_within_limit &= bytes_read <= max_bytes;
-            if is_within_limit {
-                bytes.extend_from_slice(&buffer[..n]);
-            } else {
-                bytes = Vec::new();
-            }
-        }
-
-        let body = match category {
-            None => Body::Irrelevant,
-            Some(_) if !is_within_limit => Body::OverLimit(bytes_read.max(size)),
-            Some(category) => {
+        let LimitedRead { bytes_read, kept } = read_and_keep_up_to(content, size, max_bytes)
+            .map_err(|e| archive::read_error(&e, &path))?;
+        let body = match (category, kept) {
+            (None, _) => Body::Irrelevant,
+            (Some(_), None) => Body::OverLimit(bytes_read.max(size)),
+            (Some(category), Some(bytes)) => {
                 self.bytes_left[category as usize] -= bytes_read;
                 Body::Kept(bytes)
             }
@@ -291,6 +268,44 @@ impl Tree {
             }
         }
         Ok(())
+    }
+}
+
+struct LimitedRead {
+    bytes_read: u64,
+    /// The content, or `None` if it exceeds the limit.
+    kept: Option<Vec<u8>>,
+}
+
+/// Reads all of `content`, but holds at most `max_bytes` in memory. The source may lie about
+/// `claimed_size`, so the limit is checked again while reading.
+fn read_and_keep_up_to(
+    content: &mut dyn Read,
+    claimed_size: u64,
+    max_bytes: u64,
+) -> io::Result<LimitedRead> {
+    let mut kept: Option<Vec<u8>> = if claimed_size <= max_bytes {
+        Some(Vec::with_capacity(
+            usize::try_from(claimed_size).unwrap_or(0),
+        ))
+    } else {
+        None
+    };
+
+    let mut buffer = vec![0; BUFFER];
+    let mut bytes_read = 0;
+    loop {
+        let len = content.read(&mut buffer)?;
+        if len == 0 {
+            return Ok(LimitedRead { bytes_read, kept });
+        }
+        bytes_read += len as u64;
+        if bytes_read > max_bytes {
+            kept = None;
+        }
+        if let Some(bytes) = &mut kept {
+            bytes.extend_from_slice(&buffer[..len]);
+        }
     }
 }
 

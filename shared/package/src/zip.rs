@@ -65,6 +65,12 @@ struct Entry {
     offset: u64,
 }
 
+impl Entry {
+    fn is_directory(&self) -> bool {
+        self.name.ends_with(b"/")
+    }
+}
+
 /// Reads all entries into the tree, and subtracts their sizes from `unpack_budget`.
 pub(super) fn read<R: io::BufRead + Seek>(
     input: &mut R,
@@ -91,7 +97,7 @@ pub(super) fn read<R: io::BufRead + Seek>(
         input
             .seek(SeekFrom::Start(entry.offset))
             .map_err(to_fault)?;
-        let data_offset = entry.offset + check_local_header(input, &entry, &name)?;
+        let data_offset = entry.offset + read_and_check_local_header(input, &entry, &name)?;
         previous_end = data_offset
             .checked_add(entry.compressed)
             .filter(|end| *end <= list_at)
@@ -229,8 +235,13 @@ fn parse_list_entry(bytes: &[u8]) -> Result<(Entry, usize), Fault> {
     Ok((entry, entry_len))
 }
 
-/// Checks the header at the entry itself; returns its length.
-fn check_local_header(input: &mut dyn Read, entry: &Entry, name: &str) -> Result<u64, Fault> {
+/// Reads the header before an entry's data, and checks that it agrees with the list. Returns the
+/// header's length.
+fn read_and_check_local_header(
+    input: &mut dyn Read,
+    entry: &Entry,
+    name: &str,
+) -> Result<u64, Fault> {
     let mut bytes = [0; LOCAL_HEADER_LEN];
     read_exactly(input, &mut bytes, "a header")?;
     let flags = u16_at(&bytes, 6);
@@ -264,13 +275,8 @@ fn check_local_header(input: &mut dyn Read, entry: &Entry, name: &str) -> Result
     Ok((LOCAL_HEADER_LEN + name_and_extra.len()) as u64)
 }
 
-/// Checks the type of an entry and adds it to the tree. `input` is at the entry's data.
-fn unpack<R: io::BufRead>(
-    input: &mut R,
-    entry: &Entry,
-    name: &str,
-    tree: &mut Tree,
-) -> Result<(), Fault> {
+/// Rejects encrypted entries, set-id files, devices and the like. `name` is quoted for messages.
+fn check_entry_type(entry: &Entry, name: &str) -> Result<(), Fault> {
     if entry.flags & FLAG_ENCRYPTED != 0 {
         return Err(
             Fault::new(Code::ARCHIVE_ENCRYPTED, format!("{name} is encrypted"))
@@ -278,7 +284,7 @@ fn unpack<R: io::BufRead>(
         );
     }
 
-    let is_directory = entry.name.ends_with(b"/");
+    let is_directory = entry.is_directory();
     if entry.mode & SET_ID_BITS != 0 && !is_directory {
         return Err(packing_error(
             Code::MODE_NOT_ALLOWED,
@@ -297,8 +303,18 @@ fn unpack<R: io::BufRead>(
             return Err(packing_error(Code::SPECIAL_FILE_NOT_ALLOWED, message));
         }
     }
+    Ok(())
+}
 
-    if is_directory {
+/// Checks an entry and adds it to the tree. `input` is at the entry's data.
+fn unpack<R: io::BufRead>(
+    input: &mut R,
+    entry: &Entry,
+    name: &str,
+    tree: &mut Tree,
+) -> Result<(), Fault> {
+    check_entry_type(entry, name)?;
+    if entry.is_directory() {
         return match entry.size {
             0 => tree.add_directory(&entry.name),
             _ => Err(corrupt(format!(
@@ -357,7 +373,8 @@ struct CrcReader<'a> {
 impl Read for CrcReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = match self.inner.read(buffer) {
-            // The decompressor's view of an entry that is cut short: the archive itself is whole.
+            // Only this entry's compressed data ends early. `UnexpectedEof` would be reported as a
+            // truncated archive.
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,

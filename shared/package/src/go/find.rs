@@ -1,5 +1,8 @@
 //! Finds the executables of a plugin in Go in a file, a directory or an archive, and packs them.
 //!
+//! go-pdk is Kong's library for plugins in Go. An executable that is built with it prints the
+//! plugin's name, version and schema when it is run with `-dump`. That output is the *dump*.
+//!
 //! 1. Collect the executables that were built with go-pdk, and kctl-dump.json and kctl.toml.
 //! 2. Group the executables by plugin, and choose one plugin.
 //! 3. Get its [`Dump`], from a file or by running the executable. The dump names the plugin.
@@ -24,10 +27,10 @@ use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_UNPACKED};
 use crate::tree::{Body, Node, Tree};
 use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, Package, path};
 
-/// Every executable of go-pdk has the name of this flag. Other programs of a directory are never
-/// run.
+/// The name of a command-line flag that every executable of go-pdk contains. Programs in a
+/// directory that lack these bytes are ignored, and so never run.
 const GO_PDK_MARKER: &[u8] = b"kong-prefix";
-/// Words that the name of a file may have after that of its plugin, besides a version.
+/// Words that describe the platform in a file name such as `my-auth_1.2.0_linux_x86_64`.
 const PLATFORM_WORDS: [&str; 6] = ["linux", "amd64", "x86", "64", "arm64", "aarch64"];
 
 /// The files of a directory or archive that matter for a plugin in Go, by their paths within it.
@@ -38,6 +41,14 @@ struct GoFiles {
     /// Directories with Go sources.
     source_dirs: BTreeSet<String>,
     entry_count: usize,
+}
+
+/// The builds of one plugin.
+struct PluginBuilds {
+    /// The file name that they share, without version and platform.
+    stem: String,
+    /// The path of each executable in [`GoFiles::files`].
+    executables: BTreeMap<Architecture, String>,
 }
 
 /// Packs the plugin in Go at `path`; `None` if nothing there looks like one. Runs the executable
@@ -51,13 +62,13 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     let mut go_files = GoFiles::read(path)?;
     let dump = go_files.take_file(DUMP_FILE);
     let declaration = go_files.take_file(DECLARATION_FILE);
-    let (stem, executables) = go_files.choose_plugin(options.name.as_ref())?;
-    if executables.is_empty() {
+    let builds = go_files.choose_plugin(options.name.as_ref())?;
+    let Some(PluginBuilds { stem, executables }) = builds else {
         return match go_files.explain_missing_executable(path) {
             Some(error) => Err(error),
             None => Ok(None),
         };
-    }
+    };
 
     let dump = match dump {
         Some(text) => Dump::parse(&text).map_err(|why| {
@@ -82,12 +93,12 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     let mut origins = Vec::new();
     files.extend(declaration.map(|bytes| (DECLARATION_FILE.to_owned(), bytes)));
     for (architecture, origin) in executables {
-        let place = architecture.executable(&plugin);
+        let path_in_release = architecture.executable(&plugin);
         files.push((
-            place.clone(),
+            path_in_release.clone(),
             go_files.files.remove(&origin).unwrap_or_default(),
         ));
-        origins.push((full_path(&plugin, &place), origin));
+        origins.push((full_path(&plugin, &path_in_release), origin));
     }
     let package = Package::new(plugin, files)?;
     // Rejects an invalid kctl.toml.
@@ -120,9 +131,10 @@ impl GoFiles {
             go_files.unpack(path);
         }
 
-        let is_own = |path: &str| [DUMP_FILE, DECLARATION_FILE].contains(&path::file_name(path));
+        let is_kctl_file =
+            |path: &str| [DUMP_FILE, DECLARATION_FILE].contains(&path::file_name(path));
         go_files.files.retain(|path, bytes| {
-            is_own(path) || memchr::memmem::find(bytes, GO_PDK_MARKER).is_some()
+            is_kctl_file(path) || memchr::memmem::find(bytes, GO_PDK_MARKER).is_some()
         });
         Ok(go_files)
     }
@@ -206,11 +218,9 @@ impl GoFiles {
         self.files.remove(&topmost)
     }
 
-    /// The name of one plugin, and the paths of its executables. `name` chooses among several.
-    fn choose_plugin(
-        &self,
-        name: Option<&PluginName>,
-    ) -> Result<(String, BTreeMap<Architecture, String>), Fault> {
+    /// Chooses the plugin called `name`, or else the only one. Returns `None` if there is no
+    /// executable for Linux.
+    fn choose_plugin(&self, name: Option<&PluginName>) -> Result<Option<PluginBuilds>, Fault> {
         let mut plugins: BTreeMap<&str, Vec<(Architecture, &String)>> = BTreeMap::new();
         for (path, bytes) in &self.files {
             if let Some(Format::Linux(architecture)) = Format::of(bytes) {
@@ -231,7 +241,9 @@ impl GoFiles {
             return Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"));
         }
 
-        let (stem, paths) = chosen.or_else(|| plugins.pop_first()).unwrap_or_default();
+        let Some((stem, paths)) = chosen.or_else(|| plugins.pop_first()) else {
+            return Ok(None);
+        };
         let mut executables = BTreeMap::new();
         for (architecture, path) in paths {
             let other = executables.insert(architecture, path.clone());
@@ -245,10 +257,14 @@ impl GoFiles {
                     .hint("delete one, or name the other one alone"));
             }
         }
-        Ok((stem.to_owned(), executables))
+        Ok(Some(PluginBuilds {
+            stem: stem.to_owned(),
+            executables,
+        }))
     }
 
-    /// How to get an executable for the nodes, if the source has only others, or only Go sources.
+    /// Builds the error for a source that has only builds for other systems, or only Go code. Its
+    /// hint says how to build for Linux. Returns `None` if the source has neither.
     fn explain_missing_executable(&self, path: &Path) -> Option<Fault> {
         let foreign = self
             .files

@@ -36,39 +36,42 @@ pub(crate) struct ExtraModule {
     /// Below a Lua root.
     pub path: String,
     /// Its path in the tree.
-    pub from: String,
+    pub tree_path: String,
     pub bytes: Vec<u8>,
 }
 
-/// Returns the modules that a release can hold. Also returns the tree paths of all modules that
-/// were found, so that the caller can report those that are left out.
-pub(super) fn find(
-    source: &Source<'_>,
-    search: &Search,
-    spec: Option<&Rockspec>,
-) -> (Vec<ExtraModule>, Vec<String>) {
+pub(super) struct FoundModules {
+    /// The modules to pack with the plugin.
+    pub packable: Vec<ExtraModule>,
+    /// Also has the modules that a release cannot hold, so that the caller can report them.
+    pub all_tree_paths: Vec<String>,
+}
+
+/// Finds the modules that the rock or rockspec declares, and those that the plugin's code requires.
+pub(super) fn find(source: &Source<'_>, search: &Search, spec: Option<&Rockspec>) -> FoundModules {
     let mut candidates = source.find_declared(search, spec);
-    let required = source.find_required(&mut candidates);
+    let required = source.add_required_modules(&mut candidates);
 
-    let tree_paths = candidates
-        .values()
-        .map(|file| file.tree_path.clone())
-        .collect();
-
-    // A required module is kept even if it is invalid, so that packing fails with its error.
-    let modules = candidates
-        .into_iter()
-        .filter(|(path, file)| {
-            extras::check_module_path(source.plugin, path).is_ok()
-                && (required.contains(path) || check::check_extra_module(path, file.bytes).is_ok())
-        })
-        .map(|(path, file)| ExtraModule {
-            path,
-            from: file.tree_path,
-            bytes: file.bytes.to_vec(),
-        })
-        .collect();
-    (modules, tree_paths)
+    let mut packable = Vec::new();
+    let mut all_tree_paths = Vec::new();
+    for (path, file) in candidates {
+        all_tree_paths.push(file.tree_path.clone());
+        if extras::check_module_path(source.plugin, &path).is_err() {
+            continue;
+        }
+        // A required module is kept even if it is invalid, so that packing fails with its error.
+        if required.contains(&path) || check::check_extra_module(&path, file.bytes).is_ok() {
+            packable.push(ExtraModule {
+                path,
+                tree_path: file.tree_path,
+                bytes: file.bytes.to_vec(),
+            });
+        }
+    }
+    FoundModules {
+        packable,
+        all_tree_paths,
+    }
 }
 
 struct TreeFile<'t> {
@@ -120,7 +123,8 @@ impl<'t> Source<'t> {
             }
         }
 
-        // A `kong/plugins/NAME` without a handler or schema holds shared modules, which stay.
+        // Drop the files of all plugins. A `kong/plugins/NAME` without a handler or schema is no
+        // plugin, but a folder of shared modules.
         let mut plugin_names: BTreeSet<String> = modules
             .keys()
             .filter_map(|module| plugin_of_entry_point(module))
@@ -133,8 +137,9 @@ impl<'t> Source<'t> {
         modules
     }
 
-    /// Follows `require` calls transitively, and returns the paths of the modules that they load.
-    fn find_required(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
+    /// Follows `require` calls transitively, and adds the modules that they load to `candidates`.
+    /// Returns the paths of all required modules.
+    fn add_required_modules(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
         let mut required = BTreeSet::new();
         let mut unscanned: Vec<&[u8]> = self
             .files
@@ -144,7 +149,7 @@ impl<'t> Source<'t> {
             .collect();
         while let Some(source) = unscanned.pop() {
             for module in Scan::of(source).modules() {
-                if let Some(path) = self.resolve_module(module, candidates)
+                if let Some(path) = self.find_or_add_module(module, candidates)
                     && required.insert(path.clone())
                 {
                     unscanned.push(candidates[&path].bytes);
@@ -156,7 +161,7 @@ impl<'t> Source<'t> {
 
     /// The path that Lua would load for `module`. Adds a file of the plugin's Lua root to
     /// `candidates`.
-    fn resolve_module(&self, module: &str, candidates: &mut Candidates<'t>) -> Option<String> {
+    fn find_or_add_module(&self, module: &str, candidates: &mut Candidates<'t>) -> Option<String> {
         let path = module.replace('.', "/");
         for path in [format!("{path}.lua"), format!("{path}/init.lua")] {
             if candidates.contains_key(&path) {

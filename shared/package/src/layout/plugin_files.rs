@@ -21,6 +21,10 @@ use crate::path;
 use crate::rockspec::{Rockspec, RockspecFile};
 use crate::tree::{Node, Tree};
 
+/// Stands for the name of a bare plugin, which is guessed only later. So only a rockspec that lists
+/// no modules can be that plugin's.
+const UNKNOWN_NAME: &str = "";
+
 /// The files of the plugin that was chosen, before they are taken out of the tree.
 #[derive(Debug)]
 pub(super) struct PluginSources {
@@ -69,8 +73,7 @@ pub(super) fn list_sources(
             })
         }
         (Layout::Listed | Layout::Bare, _) => {
-            // A bare plugin has no certain name yet, so no rockspec is matched by its modules.
-            let rockspec = find_rockspec(rockspecs, "", folder)?.cloned();
+            let rockspec = find_rockspec(rockspecs, UNKNOWN_NAME, folder)?.cloned();
             Ok(PluginSources {
                 list: list_code_files(tree, folder),
                 rockspec,

@@ -21,7 +21,7 @@ const MAX_BASES: usize = 16;
 /// Knows which parts of a tree may hold a plugin: not hidden files, tests or vendored trees.
 #[derive(Debug)]
 pub(crate) struct Search {
-    /// An archive's only top-level directory; empty if there is none.
+    /// An archive's only top-level directory, such as `my-plugin-1.0`; empty if there is none.
     pub wrapping_dir: String,
 }
 
@@ -44,6 +44,7 @@ impl Search {
     /// Whether a path is neither hidden nor in tests or vendored trees. The wrapping directory may
     /// have any name.
     pub fn is_searchable(&self, path: &str) -> bool {
+        // If the wrapping directory is called `test` or the like, only the path below it counts.
         let inside = if path::is_in_ignored_dir(&self.wrapping_dir) {
             path.split_once('/').map_or("", |(_, path)| path)
         } else {
@@ -89,9 +90,11 @@ impl Search {
             .filter(|path| self.is_searchable(path))
     }
 
-    /// The directories that the paths of a rockspec may be relative to: its own; the one above,
-    /// because `luarocks make` is run there if rockspecs have a folder; and those beside it, as in
-    /// source rocks.
+    /// The directories that the paths in a rockspec may be relative to:
+    ///
+    /// 1. The rockspec's own directory.
+    /// 2. Its parent, where `luarocks make` runs if the rockspec is in a folder like `rockspecs/`.
+    /// 3. Its subdirectories, because a source rock has the sources in one.
     pub fn base_dirs(&self, tree: &Tree, rockspec: &Rockspec) -> Vec<String> {
         let mut bases = vec![rockspec.dir.clone()];
         if !rockspec.dir.is_empty() {

@@ -118,6 +118,26 @@ fn read_long_string(source: &[u8]) -> Option<(String, usize)> {
     ))
 }
 
+/// Decodes what follows a backslash. Returns the byte that it stands for, and its length in the
+/// source; `None` at the end of the source.
+fn decode_escape(source: &[u8]) -> Option<(u8, usize)> {
+    match *source.first()? {
+        b'n' => Some((b'\n', 1)),
+        b't' => Some((b'\t', 1)),
+        b'r' => Some((b'\r', 1)),
+        // Up to three decimal digits give the value of one byte.
+        b'0'..=b'9' => {
+            let len = count_while(&source[..source.len().min(3)], |b| b.is_ascii_digit());
+            let mut code = 0_u32;
+            for digit in &source[..len] {
+                code = code * 10 + u32::from(digit - b'0');
+            }
+            Some((u8::try_from(code).unwrap_or(b'?'), len))
+        }
+        other => Some((other, 1)),
+    }
+}
+
 /// Reads a quoted string, and returns its token and its length in the source. A string that does
 /// not end on its line becomes [`Token::Other`].
 fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
@@ -130,26 +150,11 @@ fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
         match b {
             b'\n' => return (Some(Token::Other), at),
             b'\\' => {
-                let Some(&escaped) = source.get(at) else {
+                let Some((byte, len)) = decode_escape(&source[at..]) else {
                     break;
                 };
-                at += 1;
-                match escaped {
-                    b'n' => text.push(b'\n'),
-                    b't' => text.push(b'\t'),
-                    b'r' => text.push(b'\r'),
-                    // Up to three decimal digits give the value of one byte.
-                    b'0'..=b'9' => {
-                        let rest = &source[at - 1..source.len().min(at + 2)];
-                        let digits = &rest[..count_while(rest, |b| b.is_ascii_digit())];
-                        let code = digits
-                            .iter()
-                            .fold(0u32, |code, digit| code * 10 + u32::from(digit - b'0'));
-                        text.push(u8::try_from(code).unwrap_or(b'?'));
-                        at += digits.len() - 1;
-                    }
-                    other => text.push(other),
-                }
+                text.push(byte);
+                at += len;
             }
             b if b == quote => {
                 return (

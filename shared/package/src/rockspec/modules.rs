@@ -4,9 +4,10 @@
 //! An entry is usually `["a.b"] = "src/b.lua"`, but may also lack the name, or have several files.
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 use super::value::{Key, RockspecGlobals, Value};
-use super::{Rockspec, for_linux};
+use super::{COPIED_LUA_DIR, Rockspec, for_linux};
 use crate::error::{packing_error, quote_name};
 use crate::path;
 
@@ -24,30 +25,15 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     let empty = Value::Table(Vec::new());
     let build = globals.get("build").unwrap_or(&empty);
     let build_type = build.get("type").and_then(Value::text).unwrap_or("builtin");
-    if !matches!(build_type, "builtin" | "module" | "none") {
-        let message = format!(
-            "{}.rockspec builds with {}, which runs commands",
-            spec.stem,
-            quote_name(build_type)
-        );
-        spec.refusal = Some(packing_error(Code::ROCKSPEC_BUILD_TYPE, message));
-    }
+    spec.refusal = reject_commands(&spec.stem, globals, build_type).err();
 
+    // Since format 3.0, LuaRocks searches for the modules itself if the rockspec lists none.
     let is_format_3 = globals
         .get("rockspec_format")
         .and_then(Value::text)
         .is_some_and(|f| f.starts_with("3."));
     spec.autodetects_modules =
         is_format_3 && matches!(build_type, "builtin" | "module") && build.get("modules").is_none();
-
-    let hooks = globals
-        .get("hooks")
-        .and_then(Value::table)
-        .unwrap_or_default();
-    if !hooks.is_empty() && spec.refusal.is_none() {
-        let message = format!("{}.rockspec has a hook, which runs commands", spec.stem);
-        spec.refusal = Some(packing_error(Code::ROCKSPEC_HOOKS, message));
-    }
 
     for field in MISPLACED.iter().filter(|f| build.get(f).is_some()) {
         let message = format!("{field} is inside build, where LuaRocks ignores it");
@@ -59,6 +45,26 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     }
 }
 
+/// Fails if installing the rock would run commands, through its build type or a hook.
+fn reject_commands(stem: &str, globals: &RockspecGlobals, build_type: &str) -> Result<(), Fault> {
+    if !matches!(build_type, "builtin" | "module" | "none") {
+        let message = format!(
+            "{stem}.rockspec builds with {}, which runs commands",
+            quote_name(build_type)
+        );
+        return Err(packing_error(Code::ROCKSPEC_BUILD_TYPE, message));
+    }
+    let hooks = globals
+        .get("hooks")
+        .and_then(Value::table)
+        .unwrap_or_default();
+    if !hooks.is_empty() {
+        let message = format!("{stem}.rockspec has a hook, which runs commands");
+        return Err(packing_error(Code::ROCKSPEC_HOOKS, message));
+    }
+    Ok(())
+}
+
 /// Adds the modules of `build` itself, or of its override for one platform.
 fn read_section(spec: &mut Rockspec, section: &Value, build_type: &str) {
     // A copied directory named `lua` ends up on the Lua path.
@@ -67,7 +73,7 @@ fn read_section(spec: &mut Rockspec, section: &Value, build_type: &str) {
         .and_then(Value::table)
         .unwrap_or_default();
     if copied_dirs.iter().any(|(_, dir)| dir.text() == Some("lua")) {
-        spec.unnamed_files.push("lua/".into());
+        spec.unnamed_files.push(COPIED_LUA_DIR.into());
     }
 
     // The build type `none` copies nothing of build.modules.

@@ -12,7 +12,10 @@ use kctl_shared::fault::Fault;
 
 use crate::fixtures::{Lua, plugins_in, write_tree};
 
-/// A plugin's handler with this VERSION, or without one.
+/// Makes [`handler`] leave out its field `VERSION`.
+const NO_VERSION: &str = "";
+
+/// The code of a handler with this version.
 fn handler(version: &str) -> String {
     let version = if version.is_empty() {
         String::new()
@@ -22,7 +25,7 @@ fn handler(version: &str) -> String {
     format!("return {{ PRIORITY = 7{version} }}\n")
 }
 
-/// A rockspec of `NAME-VERSION-1` with this `build`, in Lua.
+/// The file name and text of a rockspec. `stem` is `NAME-VERSION`, and `build` is a Lua table.
 fn spec(stem: &str, build: &str) -> (String, String) {
     let (package, version) = stem.rsplit_once('-').unwrap();
     let head =
@@ -226,6 +229,7 @@ fn modules_are_found_if_a_rockspec_lists_none() {
         dir.path(),
         [(file.clone(), format!("rockspec_format = '3.0'\n{text}"))],
     );
+    // Format 3.0 searches for modules below `src`, so that copy of the plugin is packed.
     assert_eq!(load_summary(dir.path()), "mark 2.0.0");
     assert_eq!(load_summary(&dir.path().join(file)), "mark 2.0.0");
 }
@@ -235,7 +239,7 @@ fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["mark", "audit"] {
         let folder = format!("kong/plugins/{name}");
-        write(dir.path(), plugin(&format!("{name}/{folder}"), ""));
+        write(dir.path(), plugin(&format!("{name}/{folder}"), NO_VERSION));
         write(
             dir.path(),
             [in_folder(
@@ -274,7 +278,7 @@ fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
 #[test]
 fn a_rockspec_above_a_folder_of_sources_decides_the_name() {
     let dir = tempfile::tempdir().unwrap();
-    write(dir.path(), plugin("src", ""));
+    write(dir.path(), plugin("src", NO_VERSION));
     write(
         dir.path(),
         [rockspec_listing("acme-mark-1.4.0", "acme-mark", "src")],
@@ -298,9 +302,10 @@ fn rockspecs_of_others_do_not_decide_the_version() {
         ),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        write(dir.path(), plugin("ours/kong/plugins/mark", ""));
+        write(dir.path(), plugin("ours/kong/plugins/mark", NO_VERSION));
         write(dir.path(), [foreign_rockspec]);
         let version = read(dir.path()).unwrap().version;
+        // A plugin without any version gets `0.0.0-DIGEST`.
         assert!(version.starts_with("0.0.0-"), "{case}: {version}");
     }
 }
@@ -320,10 +325,12 @@ fn the_newer_version_of_handler_and_rockspec_counts_unless_the_rockspec_is_given
             rockspec_listing(&format!("mark-{rockspec}"), "mark", "kong/plugins/mark");
         write(dir.path(), [(name.clone(), text)]);
         assert_eq!(load_summary(dir.path()), format!("mark {expected_version}"));
-        let named = if rockspec == "scm" { handler } else { rockspec };
+
+        // A rockspec that is given as the path decides, unless it has the development version.
+        let version_if_given = if rockspec == "scm" { handler } else { rockspec };
         assert_eq!(
             load_summary(&dir.path().join(name)),
-            format!("mark {named}")
+            format!("mark {version_if_given}")
         );
     }
 }

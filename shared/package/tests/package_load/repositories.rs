@@ -6,7 +6,13 @@ use kctl_shared::codes::Code;
 use crate::fixtures::plugins_in;
 use crate::fixtures::{HANDLER, Lua, SCHEMA, assert_refused, write_tree};
 
-type Files<'a> = &'a [(&'a str, &'a str)];
+struct LayoutCase<'a> {
+    description: &'a str,
+    /// The path and text of each file.
+    repository: &'a [(&'a str, &'a str)],
+    expected_name: &'a str,
+    expected_files: &'a [&'a str],
+}
 
 /// A rockspec for `kong-plugin-probe` with these modules (Lua).
 fn spec(modules: &str) -> String {
@@ -34,100 +40,101 @@ fn each_layout_gives_its_files() {
     let old_spec_name = SPEC.replace("2.0.0", "1.10.0");
     let old_spec = spec("['kong.plugins.probe.handler'] = 'old.lua'").replace("2.0.0", "1.10.0");
 
-    // Description, files of the repository, expected name, expected files of the release.
-    let cases: &[(&str, Files<'_>, &str, &[&str])] = &[
-        (
-            "the rockspec forgets a module that lies beside the others",
-            &[
+    let cases: &[LayoutCase<'_>] = &[
+        LayoutCase {
+            description: "the rockspec forgets a module that lies beside the others",
+            repository: &[
                 (SPEC, &src_spec),
                 ("src/handler.lua", HANDLER),
                 ("src/schema.lua", SCHEMA),
                 ("src/access.lua", ""),
                 ("src/sub/x.lua", ""),
             ],
-            "probe",
-            &["access.lua", "handler.lua", "schema.lua", "sub/x.lua"],
-        ),
-        (
-            "a rockspec in a folder of rockspecs",
-            &[
+            expected_name: "probe",
+            expected_files: &["access.lua", "handler.lua", "schema.lua", "sub/x.lua"],
+        },
+        LayoutCase {
+            description: "a rockspec in a folder of rockspecs",
+            repository: &[
                 ("rockspecs/kong-plugin-probe-2.0.0-1.rockspec", &src_spec),
                 ("src/handler.lua", HANDLER),
                 ("src/schema.lua", SCHEMA),
             ],
-            "probe",
-            &["handler.lua", "schema.lua"],
-        ),
-        (
-            "an old rockspec is still there",
-            &[
+            expected_name: "probe",
+            expected_files: &["handler.lua", "schema.lua"],
+        },
+        LayoutCase {
+            description: "an old rockspec is still there",
+            repository: &[
                 (SPEC, &src_spec),
                 (&old_spec_name, &old_spec),
                 ("src/handler.lua", HANDLER),
                 ("src/schema.lua", SCHEMA),
             ],
-            "probe",
-            &["handler.lua", "schema.lua"],
-        ),
-        (
-            "a module that is a directory",
-            &[
+            expected_name: "probe",
+            expected_files: &["handler.lua", "schema.lua"],
+        },
+        LayoutCase {
+            description: "a module that is a directory",
+            repository: &[
                 (SPEC, &init_spec),
                 ("h/init.lua", HANDLER),
                 ("s.lua", SCHEMA),
             ],
-            "probe",
-            &["handler/init.lua", "schema.lua"],
-        ),
-        (
-            "a part of the plugin lies elsewhere",
-            &[
+            expected_name: "probe",
+            expected_files: &["handler/init.lua", "schema.lua"],
+        },
+        LayoutCase {
+            description: "a part of the plugin lies elsewhere",
+            repository: &[
                 (SPEC, &outside_spec),
                 ("kong/plugins/probe/handler.lua", HANDLER),
                 ("kong/plugins/probe/schema.lua", SCHEMA),
                 ("lib/probe.lua", ""),
                 ("lib/resty.lua", ""),
             ],
-            "probe",
-            &["handler.lua", "lib.lua", "schema.lua"],
-        ),
-        (
-            "a copy for its own tests lies deeper",
-            &[
+            expected_name: "probe",
+            expected_files: &["handler.lua", "lib.lua", "schema.lua"],
+        },
+        LayoutCase {
+            description: "a copy for its own tests lies deeper",
+            repository: &[
                 ("kong/plugins/probe/handler.lua", HANDLER),
                 ("kong/plugins/probe/schema.lua", SCHEMA),
                 ("docker/kong/plugins/probe/handler.lua", ""),
                 ("docker/kong/plugins/probe/schema.lua", ""),
             ],
-            "probe",
-            &["handler.lua", "schema.lua"],
-        ),
-        (
-            "capitals and digits",
-            &[
+            expected_name: "probe",
+            expected_files: &["handler.lua", "schema.lua"],
+        },
+        LayoutCase {
+            description: "capitals and digits",
+            repository: &[
                 ("lua/kong/plugins/2orion2GeoJSON/handler.lua", HANDLER),
                 ("lua/kong/plugins/2orion2GeoJSON/schema.lua", SCHEMA),
             ],
-            "2orion2GeoJSON",
-            &["handler.lua", "schema.lua"],
-        ),
+            expected_name: "2orion2GeoJSON",
+            expected_files: &["handler.lua", "schema.lua"],
+        },
     ];
-    for (case, files, name, paths) in cases {
+    for case in cases {
+        let description = case.description;
         let dir = tempfile::tempdir().unwrap();
-        let files: Vec<_> = files
+        let files: Vec<_> = case
+            .repository
             .iter()
             .map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec()))
             .collect();
         write_tree(dir.path(), &files);
         let package = load(dir.path(), &LoadOptions::default(), &Lua)
-            .unwrap_or_else(|e| panic!("{case}: {e}"));
+            .unwrap_or_else(|e| panic!("{description}: {e}"));
         let packed_paths: Vec<_> = package
             .files
             .iter()
             .map(|f| f.entry.path.as_str())
             .collect();
-        assert_eq!(package.plugin.as_str(), *name, "{case}");
-        assert_eq!(packed_paths, *paths, "{case}");
+        assert_eq!(package.plugin.as_str(), case.expected_name, "{description}");
+        assert_eq!(packed_paths, case.expected_files, "{description}");
     }
 }
 

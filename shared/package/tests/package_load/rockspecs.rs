@@ -7,10 +7,10 @@ use kctl_package::{LoadOptions, load};
 
 use crate::fixtures::{Lua, Tar, assert_refused, load_bytes, probe, write_tree};
 
-/// A valid rockspec with one field set to another value (Lua); an empty value removes the field.
-/// `HANDLER` and `SCHEMA` are placeholders for the paths of these files.
-fn spec(field: &str, value: &str) -> String {
-    let mut fields = vec![
+/// The fields of a valid rockspec, with their values in Lua. `HANDLER` and `SCHEMA` are
+/// placeholders for the paths of these files.
+fn valid_fields() -> Vec<(&'static str, &'static str)> {
+    vec![
         ("package", "\"kong-plugin-probe\""),
         ("version", "\"2.0.0-1\""),
         ("source", "{ url = \"git://example.com/probe\" }"),
@@ -19,18 +19,29 @@ fn spec(field: &str, value: &str) -> String {
             "{ type = \"builtin\", modules = { [\"kong.plugins.probe.handler\"] = \"HANDLER\", \
           [\"kong.plugins.probe.schema\"] = \"SCHEMA\" } }",
         ),
-    ];
-    fields.retain(|(name, _)| *name != field);
-    fields.push((field, value));
+    ]
+}
+
+fn to_lua(fields: &[(&str, &str)]) -> String {
     fields
         .iter()
-        .filter(|(_, v)| !v.is_empty())
-        .map(|(n, v)| format!("{n} = {v}\n"))
+        .map(|(name, value)| format!("{name} = {value}\n"))
         .collect()
 }
 
 fn valid_spec() -> String {
-    spec("", "")
+    to_lua(&valid_fields())
+}
+
+fn spec_without(field: &str) -> String {
+    let mut fields = valid_fields();
+    fields.retain(|(name, _)| *name != field);
+    to_lua(&fields)
+}
+
+/// The valid rockspec with one field replaced or added.
+fn spec_with(field: &str, value: &str) -> String {
+    spec_without(field) + &to_lua(&[(field, value)])
 }
 
 const FILE: &str = "kong-plugin-probe-2.0.0-1.rockspec";
@@ -42,25 +53,25 @@ fn invalid_rockspecs() -> Vec<(&'static str, &'static str, String, &'static str)
     let modules = |entry: &str| {
         let own = "[\"kong.plugins.probe.handler\"] = \"HANDLER\", \
             [\"kong.plugins.probe.schema\"] = \"SCHEMA\"";
-        spec("build", &format!("{{ modules = {{ {own}, {entry} }} }}"))
+        spec_with("build", &format!("{{ modules = {{ {own}, {entry} }} }}"))
     };
     vec![
         (
             "make",
             FILE,
-            spec("build", "{ type = \"make\" }"),
+            spec_with("build", "{ type = \"make\" }"),
             "ROCKSPEC_BUILD_TYPE",
         ),
         (
             "cmake",
             FILE,
-            spec("build", "{ type = \"cmake\" }"),
+            spec_with("build", "{ type = \"cmake\" }"),
             "ROCKSPEC_BUILD_TYPE",
         ),
         (
             "command",
             FILE,
-            spec(
+            spec_with(
                 "build",
                 "{ type = \"command\", install_command = \"touch /tmp/x\" }",
             ),
@@ -69,7 +80,7 @@ fn invalid_rockspecs() -> Vec<(&'static str, &'static str, String, &'static str)
         (
             "hook",
             FILE,
-            spec("hooks", "{ post_install = \"touch /tmp/x\" }"),
+            spec_with("hooks", "{ post_install = \"touch /tmp/x\" }"),
             "ROCKSPEC_HOOKS",
         ),
         (
@@ -87,27 +98,32 @@ fn invalid_rockspecs() -> Vec<(&'static str, &'static str, String, &'static str)
         (
             "unknown field",
             FILE,
-            spec("dependancies", "{}"),
+            spec_with("dependancies", "{}"),
             "ROCKSPEC_INVALID",
         ),
         (
             "unknown field in a table",
             FILE,
-            spec("source", "{ url = \"x\", commit = \"y\" }"),
+            spec_with("source", "{ url = \"x\", commit = \"y\" }"),
             "ROCKSPEC_INVALID",
         ),
-        ("no source", FILE, spec("source", ""), "ROCKSPEC_INVALID"),
-        ("no build", FILE, spec("build", ""), "ROCKSPEC_INVALID"),
+        (
+            "no source",
+            FILE,
+            spec_without("source"),
+            "ROCKSPEC_INVALID",
+        ),
+        ("no build", FILE, spec_without("build"), "ROCKSPEC_INVALID"),
         (
             "version without revision",
             FILE,
-            spec("version", "\"2.0.0\""),
+            spec_with("version", "\"2.0.0\""),
             "ROCKSPEC_INVALID",
         ),
         (
             "a number for a name",
             FILE,
-            spec("package", "1"),
+            spec_with("package", "1"),
             "ROCKSPEC_INVALID",
         ),
         ("no Lua", FILE, "package = ".into(), "ROCKSPEC_INVALID"),
@@ -174,7 +190,7 @@ fn invalid_rockspecs_are_rejected() {
 
 #[test]
 fn harmless_mistakes_are_accepted() {
-    let build = |build: &str| spec("build", build);
+    let build = |build: &str| spec_with("build", build);
     for (case, file, source) in [
         (
             "the file's version is behind",
@@ -209,12 +225,12 @@ fn harmless_mistakes_are_accepted() {
         (
             "format 3",
             FILE,
-            spec("build", "") + "rockspec_format = \"3.0\"\n",
+            spec_without("build") + "rockspec_format = \"3.0\"\n",
         ),
         (
             "the name in capitals",
             "kong-plugin-probe-2.0.0-1.rockspec",
-            spec("package", "\"Kong-Plugin-Probe\""),
+            spec_with("package", "\"Kong-Plugin-Probe\""),
         ),
         ("a plain name", "rockspec", valid_spec()),
     ] {

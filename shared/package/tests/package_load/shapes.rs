@@ -22,14 +22,7 @@ const ROCKSPEC: &str = r#"
 "#;
 
 /// A rockspec with only the mandatory fields.
-fn bare_spec(stem: &str) -> String {
-    let (package, version) = stem
-        .rsplit_once('-')
-        .and_then(|(s, r)| {
-            let (package, version) = s.rsplit_once('-')?;
-            Some((package, format!("{version}-{r}")))
-        })
-        .unwrap();
+fn minimal_rockspec(package: &str, version: &str) -> String {
     format!(
         "package = {package:?}\nversion = {version:?}\nsource = {{ url = \"git://x\" }}\n\
          build = {{}}\n"
@@ -263,9 +256,9 @@ fn the_version_comes_from_options_then_handler_then_rockspec() {
     let handler = "kong/plugins/probe/handler.lua";
     let spec = "kong-plugin-probe-2.0.0-1.rockspec";
     let older = "kong-plugin-probe-1.0.0-1.rockspec";
-    let new = bare_spec("kong-plugin-probe-2.0.0-1");
-    let old = bare_spec("kong-plugin-probe-1.0.0-1");
-    let dev = bare_spec("probe-scm-1");
+    let new = minimal_rockspec("kong-plugin-probe", "2.0.0-1");
+    let old = minimal_rockspec("kong-plugin-probe", "1.0.0-1");
+    let dev = minimal_rockspec("probe", "scm-1");
     let load = |files: &[(&str, &str)], version: Option<&str>| {
         let options = LoadOptions {
             version: version.map(Into::into),

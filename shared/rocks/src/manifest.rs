@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 use std::io::{Cursor, Read as _};
 
 use kctl_package::{rock, visit_strings};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::{RockVersion, is_name};
 
@@ -41,9 +41,11 @@ impl RockFile {
             None => file.strip_suffix(".rock")?.rsplit_once('.')?,
         };
         // The name may contain dashes, so cut revision and version from the right.
-        let (name, _) = stem.rsplit_once('-')?.0.rsplit_once('-')?;
-        let version =
-            RockVersion::parse(&stem[name.len() + 1..]).filter(|v| v.revision().is_some())?;
+        let (name_and_version, _revision) = stem.rsplit_once('-')?;
+        let (name, _version) = name_and_version.rsplit_once('-')?;
+        let version_and_revision = &stem[name.len() + 1..];
+        let version = RockVersion::parse(version_and_revision)
+            .filter(|version| version.revision().is_some())?;
         (is_name(name) && is_name(arch)).then(|| Self {
             name: name.into(),
             version,
@@ -254,22 +256,16 @@ impl Manifest {
     }
 
     fn to_json(&self) -> Value {
-        let files = |archs: &BTreeSet<String>| {
-            archs
-                .iter()
-                .map(|arch| json!({"arch": arch}))
-                .collect::<Value>()
-        };
-        let rocks = self.0.iter().map(|(name, versions)| {
-            (
-                name,
-                versions
-                    .iter()
-                    .map(|(version, archs)| (version, files(archs)))
-                    .collect::<Value>(),
-            )
-        });
-        json!({"commands": {}, "modules": {}, "repository": rocks.collect::<Value>()})
+        let mut repository = Map::new();
+        for (name, versions) in &self.0 {
+            let mut files_by_version = Map::new();
+            for (version, archs) in versions {
+                let files: Value = archs.iter().map(|arch| json!({"arch": arch})).collect();
+                files_by_version.insert(version.clone(), files);
+            }
+            repository.insert(name.clone(), Value::Object(files_by_version));
+        }
+        json!({"commands": {}, "modules": {}, "repository": repository})
     }
 }
 

@@ -12,6 +12,7 @@ use crate::{Requirement, RockVersion, split_name};
 const KONG_TABLE: &str = include_str!("provided/kong.txt");
 /// The same for OpenResty and LuaJIT, whose libraries are in no tree of LuaRocks.
 const OPENRESTY_TABLE: &str = include_str!("provided/openresty.txt");
+const NO_LONGER_SHIPPED: &str = "-";
 /// The first and the last version of Kong in the tables.
 const OLDEST_KNOWN: (u16, u16) = (2, 8);
 const NEWEST_KNOWN: (u16, u16) = (3, 9);
@@ -27,7 +28,7 @@ pub struct KongRocks {
     pub reported: BTreeMap<String, String>,
 }
 
-/// A source of rocks that is not a server.
+/// A Kong or a local file that already has a rock, and the version that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provider {
     /// `Kong 3.9.1`, or the file that the command names.
@@ -42,7 +43,7 @@ pub struct Provided {
     rocks: BTreeMap<String, Vec<Provider>>,
     /// Rocks that only some of the Kongs ship, each with a Kong that lacks it.
     missing_from: BTreeMap<String, String>,
-    /// The user of each rock that is known to come from a namespace.
+    /// Maps `NAME` to `USER` for each rock that was provided as `USER/NAME`.
     namespaces: BTreeMap<String, String>,
 }
 
@@ -51,22 +52,22 @@ impl KongRocks {
         kong_major_minor(&self.version).unwrap_or(NEWEST_KNOWN)
     }
 
-    /// Whether the versions are those of another Kong, the nearest one that kctl knows.
+    /// Whether kctl must guess this Kong's rocks from the nearest version in its tables.
     pub fn is_guessed(&self) -> bool {
-        self.reported.is_empty() && !self.is_known()
+        self.reported.is_empty() && !self.is_in_tables()
     }
 
-    fn is_known(&self) -> bool {
+    fn is_in_tables(&self) -> bool {
         (OLDEST_KNOWN..=NEWEST_KNOWN).contains(&self.major_minor())
     }
 
     /// All rocks of this Kong, with their versions where known.
     fn rocks(&self) -> BTreeMap<String, Option<RockVersion>> {
         let kong = self.major_minor().max(OLDEST_KNOWN);
-        // A tree may lack the indirect dependencies in its manifest, so the table of a known
-        // version counts too.
+        // A node's report may lack Kong's indirect dependencies. So start with the table, if it
+        // covers this version or there is no report. Reported versions then override it.
         let mut rocks = BTreeMap::new();
-        if self.reported.is_empty() || self.is_known() {
+        if self.reported.is_empty() || self.is_in_tables() {
             rocks.extend(look_up_rocks(KONG_TABLE, kong));
         }
         rocks.extend(
@@ -90,19 +91,30 @@ impl KongRocks {
 }
 
 /// The rocks that a table lists for this version of Kong.
-fn look_up_rocks(
-    text: &str,
-    kong: (u16, u16),
-) -> impl Iterator<Item = (String, Option<RockVersion>)> {
-    text.lines().filter_map(move |line| {
-        let (name, changes) = line.split_once(' ')?;
-        let mut changes = changes
-            .split(' ')
-            .filter_map(|change| change.split_once('='));
-        let (_, version) = changes
-            .rfind(|(since, _)| kong_major_minor(since).is_some_and(|since| since <= kong))?;
-        (version != "-").then(|| (name.to_owned(), RockVersion::parse(version)))
-    })
+fn look_up_rocks(table: &str, kong: (u16, u16)) -> BTreeMap<String, Option<RockVersion>> {
+    let mut rocks = BTreeMap::new();
+    for line in table.lines() {
+        if let Some((name, history)) = line.split_once(' ')
+            && let Some(version) = version_in_kong(history, kong)
+            && version != NO_LONGER_SHIPPED
+        {
+            rocks.insert(name.to_owned(), RockVersion::parse(version));
+        }
+    }
+    rocks
+}
+
+/// Finds the version that applies to `kong` in a history such as `2.8=1.0 3.4=1.2`. Returns `None`
+/// if the rock came only with a later Kong.
+fn version_in_kong(history: &str, kong: (u16, u16)) -> Option<&str> {
+    for change in history.rsplit(' ') {
+        if let Some((since, version)) = change.split_once('=')
+            && kong_major_minor(since).is_some_and(|since| since <= kong)
+        {
+            return Some(version);
+        }
+    }
+    None
 }
 
 impl Provided {
@@ -154,7 +166,7 @@ impl Provided {
         self.rocks.contains_key(&requirement.name)
     }
 
-    /// Whether the requirement names a user, and the provided rock may be that of another.
+    /// Whether the requirement asks for `USER/NAME`, but the provided `NAME` has no known user.
     pub fn has_unknown_owner(&self, requirement: &Requirement) -> bool {
         let is_known = self.namespaces.contains_key(&requirement.name);
         requirement.namespace.is_some() && self.has(requirement) && !is_known

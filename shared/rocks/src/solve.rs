@@ -5,8 +5,11 @@
 //! PubGrub searches all choices. [`solve`] does no input or output: it returns what it needs to
 //! know next, and the caller fetches that and calls it again.
 //!
-//! `NAME` and `USER/NAME` have the same modules, so they are one package, with the versions of
-//! both.
+//! A *root* is a plugin that the user installs. A *provided* rock is already on the nodes, so its
+//! version is fixed. A *candidate* is a version that the solver may choose.
+//!
+//! A server can have a rock as `NAME`, and in a user's namespace as `USER/NAME`. Both install the
+//! same modules, so PubGrub sees one package `NAME` with the candidates of both.
 //!
 //! PubGrub needs ordered versions and ranges, but the constraints of LuaRocks form no intervals.
 //! So PubGrub sees a version as its *rank*: its index among the candidates of its name, the
@@ -15,7 +18,7 @@
 mod explain;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_shared::fault::Fault;
 use pubgrub::{
@@ -26,6 +29,8 @@ use crate::{Provided, Requirement, RockVersion, split_name};
 
 /// The package that depends on all roots. No rock has an empty name.
 const ROOT_PACKAGE: &str = "";
+/// The root package has a single version.
+const ROOT_RANK: usize = 0;
 
 /// A plugin whose dependencies are resolved.
 #[derive(Clone, Debug)]
@@ -74,10 +79,10 @@ pub enum Step {
 
 #[derive(Clone, Debug, Default)]
 pub struct Solution {
-    /// By the names of [`Knowledge`].
+    /// The chosen version of each rock, by `NAME` or `USER/NAME`.
     pub versions: BTreeMap<String, RockVersion>,
-    /// For each root: all rocks that it needs, provided ones too, without namespace, each with the
-    /// chain that leads to it.
+    /// One map for each root. Its keys are the plain names of all rocks that the root needs,
+    /// including provided ones. Its values are chains such as `plugin → a 1.0 → b 2.0`.
     pub needed: Vec<BTreeMap<String, String>>,
 }
 
@@ -88,24 +93,10 @@ pub struct Solution {
 /// one of them has no version.
 pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, NoSolution> {
     let problem = Problem::new(roots, known);
-    match pubgrub::resolve(&problem, ROOT_PACKAGE.to_owned(), 0_usize) {
-        Ok(chosen) => {
-            let rocks = chosen.into_iter().filter(|(name, _)| name != ROOT_PACKAGE);
-            let chosen: BTreeMap<String, Candidate<'_>> = rocks
-                .map(|(name, rank)| (name.clone(), problem.versions(&name)[rank]))
-                .collect();
-            let needed = roots
-                .iter()
-                .map(|root| problem.dependency_chains(root, &chosen))
-                .collect();
-            let versions = chosen
-                .values()
-                .map(|(rock, version)| ((*rock).to_owned(), (*version).clone()))
-                .collect();
-            Ok(Step::Done(Solution { versions, needed }))
-        }
+    match pubgrub::resolve(&problem, ROOT_PACKAGE.to_owned(), ROOT_RANK) {
+        Ok(ranks) => Ok(Step::Done(problem.build_solution(ranks))),
         Err(PubGrubError::NoSolution(proof)) => Err(explain::explain_failure(&problem, &proof)),
-        // This provider's only error is a request for more data.
+        // `Problem` interrupts PubGrub with a `Need` when it reaches a rock that was not fetched.
         Err(
             PubGrubError::ErrorRetrievingDependencies { source, .. }
             | PubGrubError::ErrorChoosingVersion { source, .. }
@@ -114,8 +105,19 @@ pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, NoSolution> {
     }
 }
 
-/// `NAME` or `USER/NAME`, and a version of that rock.
-type Candidate<'a> = (&'a str, &'a RockVersion);
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    /// `NAME` or `USER/NAME`.
+    rock: &'a str,
+    version: &'a RockVersion,
+}
+
+/// What the caller has found out about a candidate.
+enum CandidateState<'a> {
+    NotFetched,
+    Unusable { reason: &'a str },
+    Requires(&'a [Requirement]),
+}
 
 /// The input of [`solve`] in PubGrub's terms.
 struct Problem<'a> {
@@ -128,12 +130,13 @@ impl<'a> Problem<'a> {
     fn new(roots: &'a [Root], known: &'a Knowledge) -> Self {
         let mut candidates: BTreeMap<&str, Vec<Candidate<'_>>> = BTreeMap::new();
         for (rock, versions) in &known.versions {
-            let of_name = candidates.entry(split_name(rock).1).or_default();
-            of_name.extend(versions.iter().map(|version| (rock.as_str(), version)));
+            let (_user, name) = split_name(rock);
+            let of_name = candidates.entry(name).or_default();
+            of_name.extend(versions.iter().map(|version| Candidate { rock, version }));
         }
-        // A requirement without a user prefers the rock of the main manifest.
+        // Rank `NAME` before `USER/NAME`, so that a requirement without a user prefers `NAME`.
         for of_name in candidates.values_mut() {
-            of_name.sort_by_key(|(rock, _)| rock.contains('/'));
+            of_name.sort_by_key(|candidate| candidate.rock.contains('/'));
         }
         Self {
             roots,
@@ -143,30 +146,32 @@ impl<'a> Problem<'a> {
     }
 
     /// The candidates for a name, indexed by rank.
-    fn versions(&self, name: &str) -> &[Candidate<'a>] {
+    fn candidates_for(&self, name: &str) -> &[Candidate<'a>] {
         self.candidates.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The dependencies of a candidate, or why it is unusable; `None` if it was not fetched yet.
-    fn requirements(
-        &self,
-        (rock, version): Candidate<'_>,
-    ) -> Option<&'a Result<Vec<Requirement>, String>> {
-        self.known.rocks.get(&(rock.to_owned(), version.clone()))
+    fn state_of(&self, candidate: Candidate<'_>) -> CandidateState<'a> {
+        let key = (candidate.rock.to_owned(), candidate.version.clone());
+        match self.known.rocks.get(&key) {
+            None => CandidateState::NotFetched,
+            Some(Err(reason)) => CandidateState::Unusable { reason },
+            Some(Ok(requirements)) => CandidateState::Requires(requirements),
+        }
     }
 
     /// The ranks of the versions that may be chosen for a requirement.
     fn ranks(&self, requirement: &Requirement) -> impl Iterator<Item = usize> {
-        self.versions(&requirement.name)
+        self.candidates_for(&requirement.name)
             .iter()
             .enumerate()
-            .filter(move |(_, (rock, version))| {
+            .filter(move |(_, Candidate { rock, version })| {
                 requirement.matches_name(rock) && self.is_allowed(requirement, version)
             })
             .map(|(rank, _)| rank)
     }
 
-    /// A development version that a root or a lock has chosen counts like a release.
+    /// Whether the solver may choose `version` for a requirement. A development version such as
+    /// `scm-1` must also be asked for: by this requirement, by the lock, or by a root.
     fn is_allowed(&self, requirement: &Requirement, version: &RockVersion) -> bool {
         if !requirement.matches(version) {
             return false;
@@ -182,6 +187,55 @@ impl<'a> Problem<'a> {
         self.roots.iter().flat_map(|root| &root.requirements)
     }
 
+    /// Translates the requirements of one package into the ranks that it allows for each rock.
+    /// Returns `None` if no choice of versions can meet them.
+    fn allowed_ranks(
+        &self,
+        requirements: &[&Requirement],
+    ) -> Option<BTreeMap<String, BTreeSet<usize>>> {
+        let provided = &self.known.provided;
+        let mut allowed: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
+        for requirement in requirements {
+            // A provided rock offers no choice: its version either fits or does not.
+            if provided.find_conflict(requirement).is_some() {
+                return None;
+            }
+            if provided.has(requirement) {
+                continue;
+            }
+
+            // Several requirements for one rock must all hold.
+            let mut ranks: BTreeSet<usize> = self.ranks(requirement).collect();
+            if let Some(earlier_ranks) = allowed.get(&requirement.name) {
+                ranks.retain(|rank| earlier_ranks.contains(rank));
+            }
+            if ranks.is_empty() {
+                return None;
+            }
+            allowed.insert(requirement.name.clone(), ranks);
+        }
+        Some(allowed)
+    }
+
+    /// Translates the rank that PubGrub chose for each package back into a version.
+    fn build_solution(&self, ranks: impl IntoIterator<Item = (String, usize)>) -> Solution {
+        let mut chosen = BTreeMap::new();
+        let mut versions = BTreeMap::new();
+        for (name, rank) in ranks {
+            if name != ROOT_PACKAGE {
+                let candidate = self.candidates_for(&name)[rank];
+                versions.insert(candidate.rock.to_owned(), candidate.version.clone());
+                chosen.insert(name, candidate);
+            }
+        }
+        let needed = self
+            .roots
+            .iter()
+            .map(|root| self.dependency_chains(root, &chosen))
+            .collect();
+        Solution { versions, needed }
+    }
+
     /// For each rock that `root` needs, a chain such as `plugin → a 1.0 → b 2.0`. The walk is
     /// breadth first, so each chain is a shortest one.
     fn dependency_chains(
@@ -190,18 +244,19 @@ impl<'a> Problem<'a> {
         chosen: &BTreeMap<String, Candidate<'_>>,
     ) -> BTreeMap<String, String> {
         let mut chains = BTreeMap::new();
-        let mut queue =
-            std::collections::VecDeque::from([(root.label.clone(), &root.requirements)]);
+        let mut queue = VecDeque::from([(root.label.clone(), root.requirements.as_slice())]);
         while let Some((chain, requirements)) = queue.pop_front() {
             for Requirement { name, .. } in requirements {
                 if chains.contains_key(name) {
                     continue;
                 }
-                let version = chosen.get(name).copied();
-                let chain = version.map_or(format!("{chain} → {name}"), |(rock, v)| {
-                    format!("{chain} → {rock} {v}")
-                });
-                if let Some(Ok(next)) = version.and_then(|version| self.requirements(version)) {
+                let Some(&candidate) = chosen.get(name) else {
+                    // The rock is provided, so the solver chose no version.
+                    chains.insert(name.clone(), format!("{chain} → {name}"));
+                    continue;
+                };
+                let chain = format!("{chain} → {} {}", candidate.rock, candidate.version);
+                if let CandidateState::Requires(next) = self.state_of(candidate) {
                     queue.push_back((chain.clone(), next));
                 }
                 chains.insert(name.clone(), chain);
@@ -218,6 +273,7 @@ impl DependencyProvider for Problem<'_> {
     type VS = Ranges<usize>;
     /// The name breaks ties, so the same servers always give the same solution.
     type Priority = Reverse<(usize, String)>;
+    /// The reason why a version is unavailable.
     type M = &'static str;
     type Err = Need;
 
@@ -228,7 +284,7 @@ impl DependencyProvider for Problem<'_> {
         _: &PackageResolutionStatistics,
     ) -> Self::Priority {
         // The rock with the fewest possible versions is decided first.
-        let choices = (0..self.versions(name).len())
+        let choices = (0..self.candidates_for(name).len())
             .filter(|rank| ranks.contains(rank))
             .count();
         Reverse((choices, name.clone()))
@@ -238,7 +294,7 @@ impl DependencyProvider for Problem<'_> {
         let count = if name == ROOT_PACKAGE {
             1
         } else {
-            self.versions(name).len()
+            self.candidates_for(name).len()
         };
         Ok((0..count).find(|rank| ranks.contains(rank)))
     }
@@ -251,49 +307,28 @@ impl DependencyProvider for Problem<'_> {
         const UNUSABLE: Dependencies<String, Ranges<usize>, &str> =
             Dependencies::Unavailable("unusable");
 
-        let requirements: Vec<&Requirement> = match self.versions(name).get(*rank) {
+        let requirements: Vec<&Requirement> = match self.candidates_for(name).get(*rank) {
             // Only the root package has no candidates.
             None => self.root_requirements().collect(),
-            Some(&(rock, version)) => match self.requirements((rock, version)) {
-                None => {
+            Some(&candidate) => match self.state_of(candidate) {
+                CandidateState::NotFetched => {
                     return Err(Need {
-                        name: rock.to_owned(),
-                        version: version.clone(),
+                        name: candidate.rock.to_owned(),
+                        version: candidate.version.clone(),
                     });
                 }
-                Some(Err(_)) => return Ok(UNUSABLE),
+                CandidateState::Unusable { .. } => return Ok(UNUSABLE),
                 // A rock's dependency on itself is ignored.
-                Some(Ok(requirements)) => requirements
+                CandidateState::Requires(requirements) => requirements
                     .iter()
                     .filter(|requirement| requirement.name != *name)
                     .collect(),
             },
         };
 
-        // The version of a provided rock is fixed, so a conflict with it rules this candidate out.
-        if requirements
-            .iter()
-            .any(|requirement| self.known.provided.find_conflict(requirement).is_some())
-        {
+        let Some(allowed_ranks) = self.allowed_ranks(&requirements) else {
             return Ok(UNUSABLE);
-        }
-
-        // Several requirements for one rock must all hold.
-        let mut allowed_ranks: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
-        for requirement in requirements
-            .into_iter()
-            .filter(|requirement| !self.known.provided.has(requirement))
-        {
-            let ranks: BTreeSet<usize> = self.ranks(requirement).collect();
-            allowed_ranks
-                .entry(requirement.name.clone())
-                .and_modify(|all| *all = &*all & &ranks)
-                .or_insert(ranks);
-        }
-        if allowed_ranks.values().any(BTreeSet::is_empty) {
-            return Ok(UNUSABLE);
-        }
-
+        };
         Ok(Dependencies::Available(
             allowed_ranks
                 .into_iter()

@@ -12,7 +12,7 @@ const BRANCHES: [(&str, f64); 3] = [("dev", 1.2e8), ("scm", 1.1e8), ("cvs", 1e8)
 /// Words that mark a pre-release. They are older than every number.
 const PRE_RELEASES: [(&str, f64); 4] =
     [("rc", -1e3), ("pre", -1e4), ("beta", -1e5), ("alpha", -1e6)];
-/// A number after a word, as in `rc2`, is this much smaller than the word.
+/// In `rc2`, the number is divided by this and added to the weight of the word.
 const NUMBER_AFTER_WORD_DIVISOR: f64 = 1e5;
 const MAX_LEN: usize = 64;
 
@@ -130,6 +130,7 @@ fn split_revision(text: &str) -> (&str, Option<u64>) {
     (text, None)
 }
 
+/// Turns a version without its revision into floats. `1.0rc2` gives `[1, 0, -1000 + 2 / 100_000]`.
 fn parse_parts(mut rest: &str) -> Option<Vec<f64>> {
     let mut parts = Vec::new();
     // A word does not end its part: the next number is added to it, and the next word replaces it.

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use pubgrub::{DerivationTree, External, Ranges};
 
-use super::{NoSolution, Problem};
+use super::{Candidate, CandidateState, NoSolution, Problem};
 use crate::Requirement;
 
 /// A proof may go through every version of a rock; the newest ones explain it.
@@ -148,71 +148,106 @@ fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
 /// Walks from the roots through the involved versions, the preferred ones first, and collects each
 /// requirement that fails.
 fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> Vec<Reason> {
-    // Each item is a chain such as `my-plugin → a 1.0`, and the requirements of its last rock.
-    let mut queue: VecDeque<(String, &Vec<Requirement>)> = problem
-        .roots
-        .iter()
-        .map(|root| (root.label.clone(), &root.requirements))
-        .collect();
-    let mut reasons = Vec::new();
-    let mut visited = BTreeSet::new();
-    let mut demands: Vec<Demand> = Vec::new();
-
-    while let Some((chain, requirements)) = queue.pop_front() {
+    let mut walk = Walk {
+        problem,
+        involved,
+        queue: VecDeque::new(),
+        visited: BTreeSet::new(),
+        demands: Vec::new(),
+        reasons: Vec::new(),
+    };
+    for root in problem.roots {
+        walk.queue
+            .push_back((root.label.clone(), root.requirements.as_slice()));
+    }
+    while let Some((chain, requirements)) = walk.queue.pop_front() {
         for requirement in requirements {
-            let name = &requirement.name;
-            let line = format!("{chain} needs {requirement}");
-            if problem.known.provided.has(requirement) {
-                if let Some(why) = problem.known.provided.find_conflict(requirement) {
-                    reasons.push(Reason::conflict(format!("{line}, but {why}"), requirement));
-                }
-                continue;
-            }
-
-            let ranks: BTreeSet<usize> = problem.ranks(requirement).collect();
-            if ranks.is_empty() {
-                reasons.push(explain_missing(problem, requirement, &line));
-                continue;
-            }
-
-            if let Some(earlier) = find_contradiction(problem, &demands, name, &ranks) {
-                reasons.push(Reason::conflict(
-                    format!("{}, but\n    {line}", earlier.line),
-                    requirement,
-                ));
-            }
-            demands.push(Demand {
-                line: line.clone(),
-                requirement,
-            });
-
-            // Go on with the dependencies of the versions that the proof mentions.
-            let Some(involved_ranks) = involved.get(name.as_str()) else {
-                continue;
-            };
-            for rank in ranks {
-                if !involved_ranks.contains(&rank) || !visited.insert((name, rank)) {
-                    continue;
-                }
-                let (rock, version) = problem.versions(name)[rank];
-                match problem.requirements((rock, version)) {
-                    Some(Ok(next)) => {
-                        queue.push_back((format!("{chain} → {rock} {version}"), next))
-                    }
-                    Some(Err(why)) => reasons.push(Reason::conflict(
-                        format!("{line}, but in {version} {why}"),
-                        requirement,
-                    )),
-                    None => {}
-                }
-            }
+            walk.visit_requirement(&chain, requirement);
         }
     }
 
-    if reasons.is_empty() {
-        list_competing_demands(&demands)
+    if walk.reasons.is_empty() {
+        list_competing_demands(&walk.demands)
     } else {
-        reasons
+        walk.reasons
+    }
+}
+
+/// A breadth-first walk through the dependencies of the plugins.
+struct Walk<'a> {
+    problem: &'a Problem<'a>,
+    /// The ranks that the proof mentions, by the name of the rock.
+    involved: &'a BTreeMap<&'a str, Ranges<usize>>,
+    /// Each item is a chain such as `my-plugin → a 1.0`, and the requirements of its last rock.
+    queue: VecDeque<(String, &'a [Requirement])>,
+    /// The name and rank of each version that the walk has followed.
+    visited: BTreeSet<(&'a str, usize)>,
+    demands: Vec<Demand<'a>>,
+    reasons: Vec<Reason>,
+}
+
+impl<'a> Walk<'a> {
+    /// Records a reason if the requirement fails, and queues the versions that it allows.
+    fn visit_requirement(&mut self, chain: &str, requirement: &'a Requirement) {
+        let problem = self.problem;
+        let line = format!("{chain} needs {requirement}");
+
+        // The nodes already have this rock, so only their version can conflict.
+        if problem.known.provided.has(requirement) {
+            if let Some(why) = problem.known.provided.find_conflict(requirement) {
+                self.add_conflict(format!("{line}, but {why}"), requirement);
+            }
+            return;
+        }
+
+        let ranks: BTreeSet<usize> = problem.ranks(requirement).collect();
+        if ranks.is_empty() {
+            self.reasons
+                .push(explain_missing(problem, requirement, &line));
+            return;
+        }
+        if let Some(earlier) = find_contradiction(problem, &self.demands, &requirement.name, &ranks)
+        {
+            let both_lines = format!("{}, but\n    {line}", earlier.line);
+            self.add_conflict(both_lines, requirement);
+        }
+
+        let demand = Demand { line, requirement };
+        for rank in ranks {
+            self.follow_version(chain, &demand, rank);
+        }
+        self.demands.push(demand);
+    }
+
+    /// Queues the dependencies of one version of the demanded rock, or records why that version is
+    /// unusable. Skips a version that the proof does not mention, or that was followed before.
+    fn follow_version(&mut self, chain: &str, demand: &Demand<'a>, rank: usize) {
+        let name = demand.requirement.name.as_str();
+        let is_involved = self
+            .involved
+            .get(name)
+            .is_some_and(|ranks| ranks.contains(&rank));
+        if !is_involved || !self.visited.insert((name, rank)) {
+            return;
+        }
+
+        let candidate = self.problem.candidates_for(name)[rank];
+        let Candidate { rock, version } = candidate;
+        match self.problem.state_of(candidate) {
+            CandidateState::Requires(next) => {
+                self.queue
+                    .push_back((format!("{chain} → {rock} {version}"), next));
+            }
+            CandidateState::Unusable { reason } => {
+                let line = format!("{}, but in {version} {reason}", demand.line);
+                self.add_conflict(line, demand.requirement);
+            }
+            CandidateState::NotFetched => {}
+        }
+    }
+
+    fn add_conflict(&mut self, line: String, requirement: &Requirement) {
+        self.reasons.push(Reason::conflict(line, requirement));
     }
 }
 
@@ -248,14 +283,14 @@ fn list_competing_demands(demands: &[Demand]) -> Vec<Reason> {
 
 fn explain_missing(problem: &Problem<'_>, requirement: &Requirement, line: &str) -> Reason {
     let candidates: Vec<_> = problem
-        .versions(&requirement.name)
+        .candidates_for(&requirement.name)
         .iter()
-        .filter(|(rock, _)| requirement.matches_name(rock))
+        .filter(|candidate| requirement.matches_name(candidate.rock))
         .collect();
     let versions: Vec<&str> = candidates
         .iter()
         .take(MAX_LISTED_VERSIONS)
-        .map(|(_, version)| version.as_str())
+        .map(|candidate| candidate.version.as_str())
         .collect();
     let availability = if versions.is_empty() {
         "which is not available".into()
@@ -266,8 +301,8 @@ fn explain_missing(problem: &Problem<'_>, requirement: &Requirement, line: &str)
     // A version that matches but was not allowed is a development version.
     let development_version = candidates
         .iter()
-        .find(|(_, version)| requirement.matches(version))
-        .map(|(rock, version)| format!("{rock}@{version}"));
+        .find(|candidate| requirement.matches(candidate.version))
+        .map(|Candidate { rock, version }| format!("{rock}@{version}"));
     Reason {
         line: format!("{line}, {availability}"),
         requirement: requirement.clone(),

@@ -85,42 +85,12 @@ impl Machines {
         };
 
         for (number, source) in (1..).zip(sources) {
-            let mut init = machines.hosts.command(number, Path::new("unshare"));
-            init.args([
-                "--mount",
-                "--uts",
-                "--pid",
-                "--kill-child",
-                "--mount-proc",
-                "sh",
-                "-ec",
-                BOOT_SCRIPT,
-                "boot",
-            ]);
-            init.arg(kctl_binary())
-                .arg(format!("m{number}"))
-                .arg(machines.shared.path());
-            init.stdin(Stdio::piped()).stdout(Stdio::piped());
-            let mut init = HostProcess(init.spawn().unwrap());
-
-            // The script prints a line once the machine is up.
-            let first_line = BufReader::new(init.0.stdout.take().unwrap()).lines().next();
-            if first_line.is_none() {
+            let Some(init) = machines.spawn_init(number) else {
                 skip("cannot create mount and process namespaces");
                 return None;
-            }
-            machines.inits.push(init);
-
-            let bin = match source {
-                Source::Archive => "/usr/local/bin",
-                Source::CargoInstall => "$HOME/.cargo/bin",
             };
-            machines
-                .sh(
-                    number,
-                    &format!("mkdir -p {bin}; touch {bin}/kctl; mount --bind /run/kctl {bin}/kctl"),
-                )
-                .ok();
+            machines.inits.push(init);
+            machines.install_kctl(number, *source);
         }
         machines
             .sh(1, "chmod 755 \"$SHARED\"; mkdir \"$SHARED/datastore\"")
@@ -128,7 +98,37 @@ impl Machines {
         Some(machines)
     }
 
-    /// Runs a command line as root on machine `number`, with a strict umask.
+    /// Runs [`BOOT_SCRIPT`] in new namespaces, and waits until the machine is up. Returns `None` if
+    /// the script ends before that.
+    fn spawn_init(&self, number: u8) -> Option<HostProcess> {
+        let mut command = self.hosts.command(number, Path::new("unshare"));
+        command.args(["--mount", "--uts", "--pid", "--kill-child", "--mount-proc"]);
+        command.args(["sh", "-ec", BOOT_SCRIPT, "boot"]);
+        command
+            .arg(kctl_binary())
+            .arg(format!("m{number}"))
+            .arg(self.shared.path());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut init = HostProcess(command.spawn().unwrap());
+
+        // The script prints a line once the machine is up.
+        let stdout = init.0.stdout.take().unwrap();
+        let is_up = BufReader::new(stdout).lines().next().is_some();
+        is_up.then_some(init)
+    }
+
+    /// Mounts kctl at the path where an installation from `source` would put it.
+    fn install_kctl(&self, number: u8, source: Source) {
+        let bin = match source {
+            Source::Archive => "/usr/local/bin",
+            Source::CargoInstall => "$HOME/.cargo/bin",
+        };
+        let line = format!("mkdir -p {bin}; touch {bin}/kctl; mount --bind /run/kctl {bin}/kctl");
+        self.sh(number, &line).ok();
+    }
+
+    /// Runs a command line as root on machine `number`, with a strict umask. Calling
+    /// [`KctlOutput::ok`] on the result asserts that the command succeeded.
     pub fn sh(&self, number: u8, line: &str) -> KctlOutput {
         let init = self.inits[usize::from(number) - 1].0.id();
         let mut command = Command::new("nsenter");
@@ -146,8 +146,8 @@ impl Machines {
             .into()
     }
 
-    /// Installs the stand-in as the machine's Kong, with its settings in the file `conf`. All Kongs
-    /// share one database.
+    /// Installs kctl's simulated Kong, with its settings in the file `conf`. The Kongs of all
+    /// machines share one database.
     pub fn install_kong(&self, number: u8, conf: &str) {
         self.sh(
             number,
@@ -171,7 +171,7 @@ impl Machines {
 
     /// Names, owners and modes of all files that kctl's `init` could create, and its configuration.
     pub fn footprint(&self, number: u8) -> String {
-        // A member deletes the used token of the first login in its own time.
+        // Leave out `admin-token`: a member deletes it at some time after the first login.
         let names = "find /etc /var/lib /var/log /usr/local/bin /opt ~ -maxdepth 2 \
             ! -name admin-token -printf '%p %u %m\\n' | sort";
         self.sh(

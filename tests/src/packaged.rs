@@ -1,7 +1,8 @@
-//! A node as Kong's package leaves it: its configuration, prefix and executable belong to Kong's
-//! user, and the agent is root.
+//! A fixture for tests of users and permissions. It converts a node of a development cluster to
+//! look as if Kong were installed from its Linux package: Kong's configuration, prefix and
+//! executable belong to Kong's user, and the agent runs as root.
 //!
-//! It also listens on port 443, with a key that only root and a group can read.
+//! This Kong also listens on port 443, with a TLS key that only root and one group can read.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -22,7 +23,8 @@ use crate::skip;
 pub const KONG_ACCOUNT: &str = "daemon";
 /// A local user who has nothing to do with Kong.
 pub const UNRELATED_UID: u32 = 4242;
-/// The group that reads the key. Kong's user is in it only through its supervisor.
+/// The group that may read the TLS key. Kong's account is not a member: the process gets the group
+/// from the command that starts it.
 pub const KEY_GROUP: u32 = 4300;
 
 /// Who runs Kong's master.
@@ -80,7 +82,7 @@ pub fn write_with_mode(path: &Path, content: &str, mode: u32) {
 
 /// Makes Kong's user the owner of `path` and all below it, as the package's install script does.
 pub fn chown_to_kong(path: &Path) {
-    // Kong may delete a file meanwhile.
+    // Ignore failures, because a running Kong may delete a file during the walk.
     let _ = Command::new("chown")
         .args(["-R", &format!("{KONG_ACCOUNT}:")])
         .arg(path)
@@ -98,7 +100,8 @@ impl PackagedNode {
     /// Converts a node of a cluster with `--no-restart`. Kong runs afterwards, but no agent.
     pub fn convert(cluster: &Cluster, id: &str, master: Master) -> Self {
         let original_node = cluster.node(id);
-        if original_node["agent_pid"] != 0 {
+        let is_agent_running = original_node["agent_pid"] != 0;
+        if is_agent_running {
             stop(&original_node["agent_pid"]);
         }
         stop_kong(&original_node);
@@ -122,14 +125,11 @@ impl PackagedNode {
                 "setpriv --reuid {KONG_ACCOUNT} --regid {KONG_ACCOUNT} --groups {KEY_GROUP} \
                  --inh-caps +net_bind_service --ambient-caps +net_bind_service env -C /"
             );
+            // `run_kong` puts this line before every command of Kong.
             packaged.node["supervisor"] = line.into();
         }
 
-        // All nodes use port 443, so each derives its own loopback address from its proxy port.
-        let proxy = str_field(&packaged.node, "proxy").trim_start_matches("http://");
-        let (_, port) = proxy.rsplit_once(':').unwrap();
-        let [high, low] = port.parse::<u16>().unwrap().to_be_bytes();
-        let listen = format!("{proxy}, 127.1.{high}.{low}:443 ssl");
+        let listen = packaged.proxy_listen_with_tls();
         restart_with_settings(
             &packaged.node,
             &[
@@ -140,6 +140,15 @@ impl PackagedNode {
             ],
         );
         packaged
+    }
+
+    /// The value of `proxy_listen`: the node's proxy address, and port 443. All nodes use that
+    /// port, so each derives its own loopback address from its unique proxy port.
+    fn proxy_listen_with_tls(&self) -> String {
+        let proxy = str_field(&self.node, "proxy").trim_start_matches("http://");
+        let (_, port) = proxy.rsplit_once(':').unwrap();
+        let [high, low] = port.parse::<u16>().unwrap().to_be_bytes();
+        format!("{proxy}, 127.1.{high}.{low}:443 ssl")
     }
 
     /// Moves kong.conf, and copies the files that it names, into `etc`.

@@ -152,7 +152,8 @@ pub struct ServedRequest {
 }
 
 /// Serves a directory until the process ends. A file `NAME.redirect` with a URL redirects the
-/// requests for `NAME`. As a proxy, it serves the same directory for every host.
+/// requests for `NAME`. As a proxy, it serves the same directory for every host. The path `/login`
+/// is always an HTML page, like a login page to which a server may redirect.
 #[derive(Clone, Debug)]
 pub struct WebServer {
     pub url: String,
@@ -160,8 +161,15 @@ pub struct WebServer {
     /// The header `Authorization` that every request needs.
     required_authorization: Option<String>,
     served: Arc<Mutex<Vec<ServedRequest>>>,
-    /// The end of a path, and the bytes that answer it.
-    failure: Arc<Mutex<Option<(String, String)>>>,
+    failure: Arc<Mutex<Option<InjectedResponse>>>,
+}
+
+/// Replaces the normal answer to every request whose path has this ending.
+#[derive(Debug)]
+struct InjectedResponse {
+    path_ending: String,
+    /// The whole response, from the status line on.
+    raw: String,
 }
 
 impl WebServer {
@@ -191,14 +199,18 @@ impl WebServer {
     /// Makes the server send `answer`, which includes the status line, for all paths with this
     /// ending. `/login` stays a web page.
     pub fn fail(&self, ending: &str, answer: &str) {
-        *self.failure.lock().unwrap() = Some((ending.into(), answer.into()));
+        *self.failure.lock().unwrap() = Some(InjectedResponse {
+            path_ending: ending.into(),
+            raw: answer.into(),
+        });
     }
 
     /// Answers all requests with this status and no body, to serve as the upstream of a route.
     pub fn respond_with(&self, status: u16) {
         let response =
             format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
-        self.fail("", &response);
+        let every_path = "";
+        self.fail(every_path, &response);
     }
 
     /// Serves the directory again.
@@ -240,7 +252,9 @@ impl WebServer {
             return Some(response.into());
         }
         match &*self.failure.lock().unwrap() {
-            Some((ending, response)) if request.path.ends_with(ending) => Some(response.clone()),
+            Some(injected) if request.path.ends_with(&injected.path_ending) => {
+                Some(injected.raw.clone())
+            }
             _ => None,
         }
     }

@@ -3,6 +3,9 @@
 //! Each runs the real agent's [`Session`] against real members. It answers every spec (the desired
 //! state of its node) at once with a status in which the change is done and verified. An
 //! [`ExpectedRelease`] records how fast a release reaches them all.
+//!
+//! An install first *stages* the release: each node fetches its files. The *barrier* is passed when
+//! all nodes have reported that. The leader then asks for the *preflight*, a test of the release.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,7 +38,8 @@ const OTHER_FILES: u64 = 500;
 /// How long to wait for all agents before the run ends as broken.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// As many names of modules as Kong 3.9 has. Each agent sends them once in a session.
+/// The Lua modules that each agent reports for its Kong, once in a session. The names are made up,
+/// but there are as many as in Kong 3.9, so that the message has a realistic size.
 static SHIPPED: LazyLock<Arc<KongLibraries>> = LazyLock::new(|| {
     let fake_modules = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler"));
     // The linter looks for this one, which the plugins of tests require.
@@ -166,8 +170,8 @@ async fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> T {
 #[derive(Debug, Default)]
 struct Shared {
     expected: watch::Sender<Option<Arc<ExpectedRelease>>>,
-    /// The member that each agent is connected to; empty between sessions.
-    member_urls: Mutex<Vec<String>>,
+    /// The member that each agent is connected to, by its number; `None` between sessions.
+    member_urls: Mutex<Vec<Option<String>>>,
 }
 
 #[derive(Debug)]
@@ -189,14 +193,14 @@ impl Agents {
 
         let packages = Packages::open(lua, None).unwrap();
         let shared = Arc::new(Shared {
-            member_urls: Mutex::new(vec![String::new(); count]),
+            member_urls: Mutex::new(vec![None; count]),
             ..Shared::default()
         });
         let mut tasks = JoinSet::new();
         let shutdown = CancellationToken::new();
         let mut statuses = Vec::new();
         for number in 0..count {
-            let agent = Agent::new(
+            let agent = Agent::spawn_session(
                 number,
                 members,
                 packages.clone(),
@@ -225,7 +229,7 @@ impl Agents {
         poll(|| {
             let urls = self.shared.member_urls.lock().unwrap();
             urls.iter()
-                .all(|url| !url.is_empty() && is_wanted(url))
+                .all(|url| url.as_ref().is_some_and(&is_wanted))
                 .then_some(())
         })
         .await;
@@ -266,7 +270,8 @@ struct Agent {
 }
 
 impl Agent {
-    fn new(
+    /// Starts a real session in `tasks`, and returns the agent that will answer it.
+    fn spawn_session(
         number: usize,
         cluster: &Cluster,
         packages: Packages,
@@ -336,7 +341,7 @@ impl Agent {
                         return;
                     }
                     let CurrentMember { grpc, channel } = self.current.borrow_and_update().clone();
-                    let url = if channel.is_some() { grpc } else { String::new() };
+                    let url = channel.is_some().then_some(grpc);
                     shared.member_urls.lock().unwrap()[self.number] = url;
                 }
                 spec = self.specs.recv() => {

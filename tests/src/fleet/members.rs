@@ -31,7 +31,9 @@ pub const TIMEOUTS: Timeouts = Timeouts {
 pub type Connection = InterceptedService<Channel, Bearer>;
 
 fn reserve_addresses() -> Addresses {
-    raft_members::Members::free_addresses(3).try_into().unwrap()
+    let [grpc, http, raft]: [String; 3] =
+        raft_members::Members::free_addresses(3).try_into().unwrap();
+    Addresses { grpc, http, raft }
 }
 
 #[derive(Debug)]
@@ -40,8 +42,12 @@ struct Member {
     http_url: String,
 }
 
-/// Where a member listens: gRPC, HTTP, Raft.
-type Addresses = [String; 3];
+/// Where a member listens, each as `IP:PORT`.
+struct Addresses {
+    grpc: String,
+    http: String,
+    raft: String,
+}
 
 #[derive(Debug)]
 pub struct Members {
@@ -85,7 +91,9 @@ impl Members {
 
     /// A member's line in the table `[members]` of a configuration.
     fn member_entry(&self, id: usize, addresses: &Addresses) -> String {
-        let [grpc, http, raft] = addresses.each_ref().map(|address| self.url(address));
+        let grpc = self.url(&addresses.grpc);
+        let http = self.url(&addresses.http);
+        let raft = self.url(&addresses.raft);
         format!("{id} = {{ grpc = {grpc:?}, http = {http:?}, raft = {raft:?} }}\n")
     }
 
@@ -158,10 +166,12 @@ impl Members {
         .await;
     }
 
+    /// Writes a member's configuration and starts its process. `member_entries` is the content of
+    /// the table `[members]`. `join_setting` is the line `join = …`, which a founding member lacks.
     fn start_member(
         &mut self,
         id: usize,
-        [grpc, http, raft]: &Addresses,
+        Addresses { grpc, http, raft }: &Addresses,
         member_entries: &str,
         join_setting: &str,
     ) {

@@ -1,5 +1,7 @@
-//! Searches for a sequential order of the calls that gives the observed results: Wing and Gong's
-//! algorithm, with Lowe's cache of visited states.
+//! Checks that a history of concurrent calls to the control plane is linearizable: that some
+//! sequential order of the calls gives the results that the clients saw. A *process* is one client.
+//!
+//! This is Wing and Gong's algorithm, with Lowe's cache of visited states:
 //!
 //! 1. Pair the begin of each call with its end, which gives a [`Span`].
 //! 2. Search depth first. Append a call that can come next, run it on a copy of the state, and go
@@ -54,6 +56,22 @@ impl Span {
     /// Whether `result` agrees with what the client saw.
     fn allows(&self, result: &CallResult) -> bool {
         self.end.as_ref().is_none_or(|end| end.result == *result)
+    }
+
+    /// Runs the call on a copy of `before`, and returns the new state. Returns `None` if the search
+    /// need not put the call here.
+    fn try_perform(&self, before: &HashedState) -> Option<HashedState> {
+        let mut state = before.state.clone();
+        let result = self.call.perform(&mut state);
+        if !self.allows(&result) {
+            return None;
+        }
+        let after = HashedState::new(state);
+        // A call with an unknown result that changes nothing can be left out.
+        if !self.has_result() && after.hash == before.hash {
+            return None;
+        }
+        Some(after)
     }
 
     /// A read without a result constrains nothing.
@@ -119,7 +137,10 @@ fn pair_events(history: &[Event]) -> Result<Vec<Span>, String> {
         match &event.kind {
             // A failed call had no effect, so it has no place in the order.
             Kind::Fail => spans[index] = None,
-            Kind::Info => drop(retired_processes.insert(event.process)),
+            // The client never learnt the result, so the span keeps no end.
+            Kind::Info => {
+                retired_processes.insert(event.process);
+            }
             Kind::Ok { told } => {
                 if let Some(span) = &mut spans[index] {
                     span.end = Some(End {
@@ -148,8 +169,7 @@ struct Search<'a> {
 
 /// A point of the search: the current state, and the calls that can come next.
 struct SearchFrame {
-    state: ClusterState,
-    hash: u64,
+    current: HashedState,
     candidates: Vec<usize>,
 }
 
@@ -159,10 +179,8 @@ impl Search<'_> {
         let mut unexplained_results = self.spans.iter().filter(|span| span.has_result()).count();
         let mut order = Vec::new();
         let mut ordered_calls = HashSet::new();
-        let state = ClusterState::default();
         let mut stack = vec![SearchFrame {
-            hash: hash_state(&state),
-            state,
+            current: HashedState::new(ClusterState::default()),
             candidates: self.candidates(&ordered_calls),
         }];
 
@@ -178,19 +196,15 @@ impl Search<'_> {
             };
 
             let span = &self.spans[index];
-            let mut state = frame.state.clone();
-            let result = span.call.perform(&mut state);
-            if !span.allows(&result) {
+            let Some(next) = span.try_perform(&frame.current) else {
                 continue;
-            }
-            let hash = hash_state(&state);
-            // A call with an unknown result that changes nothing can be left out.
-            if !span.has_result() && hash == frame.hash {
-                continue;
-            }
+            };
             // If another order of the same calls led to this state, all that follows was searched.
             ordered_calls.insert(index);
-            if !self.visited.insert(self.fingerprint(&ordered_calls, hash)) {
+            if !self
+                .visited
+                .insert(self.fingerprint(&ordered_calls, next.hash))
+            {
                 ordered_calls.remove(&index);
                 continue;
             }
@@ -201,8 +215,7 @@ impl Search<'_> {
                 self.longest.clone_from(&order);
             }
             stack.push(SearchFrame {
-                state,
-                hash,
+                current: next,
                 candidates: self.candidates(&ordered_calls),
             });
         }
@@ -235,8 +248,19 @@ impl Search<'_> {
     }
 }
 
-fn hash_state(state: &ClusterState) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    serde_json::to_vec(state).unwrap().hash(&mut hasher);
-    hasher.finish()
+/// A state, with the hash by which the search compares it to others.
+struct HashedState {
+    state: ClusterState,
+    hash: u64,
+}
+
+impl HashedState {
+    fn new(state: ClusterState) -> Self {
+        let mut hasher = DefaultHasher::new();
+        serde_json::to_vec(&state).unwrap().hash(&mut hasher);
+        Self {
+            state,
+            hash: hasher.finish(),
+        }
+    }
 }

@@ -1,6 +1,9 @@
 //! Stops the agent at every named point of every durable step: by a kill, a disk error or a power
 //! cut.
 //!
+//! A *durable step* is a change that the agent makes on disk, such as `conf.write`. A *point* is a
+//! place within a step at which a test can inject a fault, such as `conf.write.renamed`.
+//!
 //! One plugin is installed, upgraded, disabled and deleted. A round without faults records the
 //! points of each change and its final state. Then a fault hits every point of each change: the
 //! test checks the node, and an agent without a fault must reach the same final state.
@@ -56,6 +59,7 @@ fn power_cut_at_every_point_4() {
 }
 
 /// One of `count` equal shares of the crash points.
+/// It has every `count`th point of a change, beginning with the one at `index`.
 struct Shard {
     index: usize,
     count: usize,
@@ -111,7 +115,9 @@ fn inject_at_points(fault: &str, shard: Shard) {
         {
             match points.get(round) {
                 Some(point) => machine.apply_with_fault(*change, point, fault, final_state),
-                None => drop(machine.apply(*change)),
+                None => {
+                    machine.apply(*change);
+                }
             }
         }
     }

@@ -78,6 +78,13 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
     });
 }
 
+/// One operation of the cycle that the test repeats.
+struct Change<'a> {
+    args: Vec<&'a str>,
+    /// The version that Kong runs afterwards; `None` after the removal.
+    version: Option<&'static str>,
+}
+
 /// Installs, upgrades and removes the plugin in turns, until `wanted_kills` agents were killed.
 /// Returns the number of kills.
 fn run_operations_with_kills(
@@ -88,44 +95,28 @@ fn run_operations_with_kills(
     replay_command: &str,
     has_watcher_failed: &dyn Fn() -> bool,
 ) -> u64 {
+    let [first_source, second_source] = sources;
+    let changes = [
+        Change {
+            args: vec!["plugin", "install", first_source.to_str().unwrap()],
+            version: Some("1.0.0"),
+        },
+        Change {
+            args: vec!["plugin", "install", second_source.to_str().unwrap()],
+            version: Some("2.0.0"),
+        },
+        Change {
+            args: vec!["plugin", "remove", NAME, "--yes"],
+            version: None,
+        },
+    ];
     let mut kill_count = 0;
-    for round in 0.. {
-        // The command, and the version that Kong runs after it.
-        let (args, version): (Vec<&str>, _) = match round % 3 {
-            0 => (
-                vec!["plugin", "install", sources[0].to_str().unwrap()],
-                Some("1.0.0"),
-            ),
-            1 => (
-                vec!["plugin", "install", sources[1].to_str().unwrap()],
-                Some("2.0.0"),
-            ),
-            _ => (vec!["plugin", "remove", NAME, "--yes"], None),
-        };
+    for Change { args, version } in changes.iter().cycle() {
         let output = cluster.kctl(&[&args[..], &["--all-nodes", "--detach"]].concat());
         assert_eq!(output.code, 0, "{args:?}: {output:?}\n{replay_command}");
         let id = output.stdout.trim().to_owned();
 
-        // Up to three kills during each operation.
-        for _ in 0..=rng.below(3) {
-            // A random moment, so there is no condition to wait for.
-            std::thread::sleep(Duration::from_millis(rng.below(MAX_KILL_DELAY_MS)));
-            let nodes = cluster.nodes();
-            let victim = rng.pick(&nodes);
-            let has_ended = !cluster.operation(&id)["finished_at"].is_null();
-            if has_ended {
-                break;
-            }
-            kill(&victim["agent_pid"]);
-            kill_count += 1;
-            let pid = victim["agent_pid"].as_u64().unwrap();
-            let node_id = victim["id"].as_str().unwrap().to_owned();
-            kctl_tests::until("the agent to be started again", || {
-                cluster.node(&node_id)["agent_pid"]
-                    .as_u64()
-                    .filter(|new_pid| *new_pid > 0 && *new_pid != pid)
-            });
-        }
+        kill_count += kill_agents_during(cluster, rng, &id);
 
         // Despite the kills, the operation succeeds on every node.
         let operation = cluster.wait_until_ended(&id);
@@ -155,6 +146,33 @@ fn run_operations_with_kills(
         if kill_count >= wanted_kills && version.is_none() {
             break;
         }
+    }
+    kill_count
+}
+
+/// Kills up to three agents while the operation runs, and waits for each to start again. Returns
+/// the number of kills.
+fn kill_agents_during(cluster: &Cluster, rng: &mut SeededRng, operation_id: &str) -> u64 {
+    let mut kill_count = 0;
+    for _ in 0..=rng.below(3) {
+        // The kill comes at a random moment, so there is no condition to wait for.
+        std::thread::sleep(Duration::from_millis(rng.below(MAX_KILL_DELAY_MS)));
+        let nodes = cluster.nodes();
+        let victim = rng.pick(&nodes);
+        let has_ended = !cluster.operation(operation_id)["finished_at"].is_null();
+        if has_ended {
+            break;
+        }
+        kill(&victim["agent_pid"]);
+        kill_count += 1;
+
+        let killed_pid = victim["agent_pid"].as_u64().unwrap();
+        let node_id = victim["id"].as_str().unwrap();
+        kctl_tests::until("the agent to be started again", || {
+            // An agent that does not run has the pid 0.
+            let pid = cluster.node(node_id)["agent_pid"].as_u64()?;
+            (pid > 0 && pid != killed_pid).then_some(())
+        });
     }
     kill_count
 }

@@ -3,7 +3,8 @@
 //! `KCTL_TEST_ROUNDS` the number of histories (default 5).
 //!
 //! Events have Jepsen's names: a call is invoked, and ends as `Ok` (with a result), `Fail` (without
-//! effect) or `Info` (with an unknown effect).
+//! effect) or `Info` (with an unknown effect). A *process* is a number in the history under which a
+//! client makes one call at a time.
 
 mod invalid_histories;
 
@@ -25,6 +26,8 @@ const MIN_TRIES: u64 = 100;
 const MIN_ANSWERS: u64 = 20;
 const PLUGINS: u64 = 3;
 const NODES: u64 = 3;
+/// The process number of the reads that end a history. No client reaches this number.
+const FINAL_READER: u64 = u64::MAX;
 
 /// The members that are running now.
 type RunningMembers = Arc<RwLock<Vec<Consensus>>>;
@@ -121,14 +124,17 @@ async fn run_client(
         // A stopped member may never answer.
         let answer =
             tokio::time::timeout(Duration::from_secs(2), perform_call(&member, &call)).await;
-        // A write without an answer may still take effect. A read has none.
-        let kind = answer.unwrap_or(if call.command().is_some() {
-            Kind::Info
-        } else {
-            Kind::Fail
-        });
+        let is_write = call.command().is_some();
+        let kind = match answer {
+            Ok(kind) => kind,
+            // A write that timed out may still take effect. A read never has an effect.
+            Err(_) if is_write => Kind::Info,
+            Err(_) => Kind::Fail,
+        };
         let is_effect_unknown = kind == Kind::Info;
-        answers += u64::from(matches!(kind, Kind::Ok { .. }));
+        if matches!(kind, Kind::Ok { .. }) {
+            answers += 1;
+        }
         recorder.push(process, kind);
         if is_effect_unknown {
             process = recorder.next_process.fetch_add(1, Ordering::Relaxed);
@@ -143,6 +149,32 @@ fn list_running(members: &Members) -> Vec<Consensus> {
         .iter()
         .filter_map(|id| members.get(*id).cloned())
         .collect()
+}
+
+/// Stops some members for a moment, and keeps `running_members` up to date for the clients. Of four
+/// calls, one stops all members, one stops a random member, and two stop the leader.
+async fn restart_random_members(
+    members: &mut Members,
+    running_members: &RunningMembers,
+    rng: &mut SeededRng,
+) {
+    let leader = members.current_leader().map(|(id, _)| id);
+    let victims = match (rng.below(4), leader) {
+        (0, _) => members.ids(),
+        (2 | 3, Some(leader)) => vec![leader],
+        // The members have the ids 1 to 3.
+        _ => vec![1 + rng.below(3)],
+    };
+    for id in &victims {
+        members.stop(*id).await;
+    }
+    *running_members.write().unwrap() = list_running(members);
+
+    tokio::time::sleep(Duration::from_millis(rng.below(300))).await;
+    for id in victims {
+        members.start(id).await.unwrap();
+    }
+    *running_members.write().unwrap() = list_running(members);
 }
 
 /// Runs the clients to their end while members stop and restart, and returns their events.
@@ -178,22 +210,7 @@ async fn record_history(seed: u64) -> Vec<Event> {
 
     while !done.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(200 + rng.below(400))).await;
-        // Stop one member, mostly the leader, or sometimes all. Then start them again.
-        let leader = members.current_leader().map(|(id, _)| id);
-        let victims = match (rng.below(4), leader) {
-            (0, _) => members.ids(),
-            (1, _) | (_, None) => vec![1 + rng.below(3)],
-            (_, Some(leader)) => vec![leader],
-        };
-        for id in &victims {
-            members.stop(*id).await;
-        }
-        *running_members.write().unwrap() = list_running(&members);
-        tokio::time::sleep(Duration::from_millis(rng.below(300))).await;
-        for id in victims {
-            members.start(id).await.unwrap();
-        }
-        *running_members.write().unwrap() = list_running(&members);
+        restart_random_members(&mut members, &running_members, &mut rng).await;
 
         // Mostly wait for a leader before the next stop. Otherwise a busy machine would have none
         // for a long time.
@@ -210,8 +227,8 @@ async fn record_history(seed: u64) -> Vec<Event> {
             node: format!("n{n}").parse().unwrap(),
         };
         let result: CallResult = leader.with_state(|s| call.read_from(s));
-        recorder.push(u64::MAX, Kind::Invoke { call });
-        recorder.push(u64::MAX, Kind::Ok { told: result });
+        recorder.push(FINAL_READER, Kind::Invoke { call });
+        recorder.push(FINAL_READER, Kind::Ok { told: result });
     }
     drop(members);
     std::mem::take(&mut recorder.events.lock().unwrap())

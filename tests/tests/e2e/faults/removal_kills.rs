@@ -66,10 +66,11 @@ fn check_removal_order(
         .iter()
         .find(|n| !cluster.plugins_directive(n).contains(NAME));
     if let Some(disabled_node) = disabled_node
-        && let Some(left @ 1..) = nodes.iter().find_map(|n| count_entities(cluster, n))
+        && let Some(entity_count) = nodes.iter().find_map(|n| count_entities(cluster, n))
+        && entity_count > 0
     {
         return Err(format!(
-            "{} dropped the plugin while it has {left} entities",
+            "{} dropped the plugin while it has {entity_count} entities",
             disabled_node["id"]
         ));
     }
@@ -124,6 +125,14 @@ fn create_entities(cluster: &Cluster) {
     }
 }
 
+/// Checks that the node has no files or entities of the plugin, and neither lists nor runs it.
+fn assert_plugin_is_gone(cluster: &Cluster, node: &Value, context: &str) {
+    assert!(cluster.plugin_files(node, NAME).is_empty(), "{context}");
+    assert!(!cluster.plugins_directive(node).contains(NAME), "{context}");
+    assert_eq!(cluster.loaded_version(node, NAME), None, "{context}");
+    assert_eq!(count_entities(cluster, node), Some(0), "{context}");
+}
+
 #[test]
 fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
     let wanted_kills = env_number("KCTL_TEST_KILLS", 30);
@@ -162,6 +171,9 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             let output = cluster.kctl(&[&args[..], &ONE_NODE_AT_A_TIME].concat());
             assert_eq!(output.code, 0, "{output:?}\n{replay_command}");
             let id = output.stdout.trim().to_owned();
+
+            // Kill processes until the removal succeeds. The watcher ends early only if it finds a
+            // violation.
             let kills_before = kill_count;
             while kill_count < wanted_kills && !watcher.is_finished() {
                 // A random moment, so there is no condition to wait for.
@@ -172,6 +184,8 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
                 }
                 kill_count += kill_random_processes(&cluster, &mut rng);
             }
+
+            // Despite the kills, the removal succeeds.
             let operation = cluster.wait_until_ended(&id);
             done.store(true, Ordering::Relaxed);
             assert!(
@@ -189,26 +203,8 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             id
         });
 
-        // The removal is complete despite the kills.
         for node in cluster.nodes() {
-            assert!(
-                cluster.plugin_files(&node, NAME).is_empty(),
-                "{id} {replay_command}"
-            );
-            assert!(
-                !cluster.plugins_directive(&node).contains(NAME),
-                "{id} {replay_command}"
-            );
-            assert_eq!(
-                cluster.loaded_version(&node, NAME),
-                None,
-                "{id} {replay_command}"
-            );
-            assert_eq!(
-                count_entities(&cluster, &node),
-                Some(0),
-                "{id} {replay_command}"
-            );
+            assert_plugin_is_gone(&cluster, &node, &format!("{id} {replay_command}"));
         }
     }
 

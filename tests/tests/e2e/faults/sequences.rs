@@ -28,9 +28,9 @@ const COMMANDS: usize = 12;
 
 /// A script that broke an invariant.
 struct Failure {
-    /// It ends with the command that failed.
+    /// The script, up to and including the command that failed.
     script: Script,
-    /// The command lines of each command.
+    /// For each command of the script, the command lines that the user typed.
     command_lines: Vec<Vec<String>>,
     /// The panic message. Its first line names the invariant.
     message: String,
@@ -44,7 +44,7 @@ impl Failure {
 }
 
 fn run_script(script: &Script) -> Result<(), Failure> {
-    let mut user = User::of(script.setup);
+    let mut user = User::start(script.setup);
     let mut command_lines = Vec::new();
     for command in &script.commands {
         let outcome = catch_unwind(AssertUnwindSafe(|| user.run(*command)));
@@ -86,16 +86,18 @@ fn shrink(mut failure: Failure) -> Failure {
     failure
 }
 
+/// Runs the script. If it fails, shrinks it and panics with a command that repeats the failure.
 fn assert_passes(script: &Script) {
     if script.setup.language == Language::Go && !go::can_build() {
         return;
     }
     let Err(failure) = run_script(script) else {
-        return println!(
+        println!(
             "{} commands passed on: {}",
             script.commands.len(),
             script.setup
         );
+        return;
     };
 
     let Failure {
@@ -133,6 +135,8 @@ fixed_seeds! {
     seed_5_keeps_the_invariants: 5,
 }
 
+/// Each install leaves a set of old nginx workers, which a websocket keeps alive. The throwing
+/// release reaches kctl's limit of four sets, yet its rollback and the next install must not wait.
 #[test]
 fn a_rollback_and_the_fix_pass_the_limit_on_old_workers() {
     assert_passes(&Script::parse(
@@ -146,7 +150,7 @@ fn an_upgrade_does_not_begin_at_the_limit_on_old_workers() {
     let script = Script::parse(
         "postgres cluster lua few-routes websockets install set-key install install install",
     );
-    let mut user = User::of(script.setup);
+    let mut user = User::start(script.setup);
     for command in script.commands {
         user.run(command);
     }

@@ -18,6 +18,14 @@ use crate::fixtures::node::{Node, SCHEMA, enact, expect_rolled_back, handler, wi
 
 #[tokio::test]
 async fn plugins_that_do_not_load_are_rejected_before_any_change() {
+    struct Case<'a> {
+        code: &'a str,
+        /// A part of the failure's message.
+        expected_text: &'a str,
+        /// The name and content of each file of the plugin.
+        files: Vec<(&'a str, &'a str)>,
+    }
+
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
     let good = node.write_plugin("hello", "1.0.0", "");
@@ -29,106 +37,110 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         "return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }";
     let valid_handler = handler("1.0.0", "");
 
-    // The expected code, a part of the expected message, and the files of the plugin.
     let cases = [
-        (
-            "PLUGIN_SYNTAX_ERROR",
-            "expected near",
-            vec![
+        Case {
+            code: "PLUGIN_SYNTAX_ERROR",
+            expected_text: "expected near",
+            files: vec![
                 ("handler.lua", "local H = {\nfunction"),
                 ("schema.lua", SCHEMA),
             ],
-        ),
-        (
-            "NO_SCHEMA",
-            "no configuration schema found for plugin: bad",
-            vec![("handler.lua", valid_handler.as_str())],
-        ),
-        (
-            "NO_HANDLER",
-            "bad plugin is enabled but not installed",
-            vec![("schema.lua", SCHEMA)],
-        ),
-        (
-            "NO_HANDLER",
-            "bad plugin is enabled but not installed",
-            vec![],
-        ),
-        (
-            "MISSING_DEPENDENCY",
-            "module 'no.such.module' not found",
-            vec![
+        },
+        Case {
+            code: "NO_SCHEMA",
+            expected_text: "no configuration schema found for plugin: bad",
+            files: vec![("handler.lua", valid_handler.as_str())],
+        },
+        Case {
+            code: "NO_HANDLER",
+            expected_text: "bad plugin is enabled but not installed",
+            files: vec![("schema.lua", SCHEMA)],
+        },
+        Case {
+            code: "NO_HANDLER",
+            expected_text: "bad plugin is enabled but not installed",
+            files: vec![],
+        },
+        Case {
+            code: "MISSING_DEPENDENCY",
+            expected_text: "module 'no.such.module' not found",
+            files: vec![
                 ("handler.lua", "require \"no.such.module\""),
                 ("schema.lua", SCHEMA),
             ],
-        ),
-        (
-            "BAD_PRIORITY",
-            "PRIORITY field is not a valid integer",
-            vec![("handler.lua", bad_priority), ("schema.lua", SCHEMA)],
-        ),
-        (
-            "BAD_VERSION",
-            "VERSION field does not follow",
-            vec![("handler.lua", bad_version), ("schema.lua", SCHEMA)],
-        ),
-        (
-            "BAD_SCHEMA",
-            "schema",
-            vec![
+        },
+        Case {
+            code: "BAD_PRIORITY",
+            expected_text: "PRIORITY field is not a valid integer",
+            files: vec![("handler.lua", bad_priority), ("schema.lua", SCHEMA)],
+        },
+        Case {
+            code: "BAD_VERSION",
+            expected_text: "VERSION field does not follow",
+            files: vec![("handler.lua", bad_version), ("schema.lua", SCHEMA)],
+        },
+        Case {
+            code: "BAD_SCHEMA",
+            expected_text: "schema",
+            files: vec![
                 ("handler.lua", valid_handler.as_str()),
                 ("schema.lua", bad_schema),
             ],
-        ),
-        (
-            "PREFLIGHT_FAILED",
-            "attempt to index",
-            vec![("handler.lua", "local x = 1"), ("schema.lua", SCHEMA)],
-        ),
-        (
-            "BAD_PRIORITY",
-            "got: \"nil\"",
-            vec![
+        },
+        Case {
+            code: "PREFLIGHT_FAILED",
+            expected_text: "attempt to index",
+            files: vec![("handler.lua", "local x = 1"), ("schema.lua", SCHEMA)],
+        },
+        Case {
+            code: "BAD_PRIORITY",
+            expected_text: "got: \"nil\"",
+            files: vec![
                 ("handler.lua", "return { VERSION = \"1.0.0\" }"),
                 ("schema.lua", SCHEMA),
             ],
-        ),
-        (
-            "BAD_VERSION",
-            "got: \"nil\"",
-            vec![
+        },
+        Case {
+            code: "BAD_VERSION",
+            expected_text: "got: \"nil\"",
+            files: vec![
                 ("handler.lua", "return { PRIORITY = 1 }"),
                 ("schema.lua", SCHEMA),
             ],
-        ),
-        (
-            "PREFLIGHT_FAILED",
-            "thrown at load",
-            vec![
+        },
+        Case {
+            code: "PREFLIGHT_FAILED",
+            expected_text: "thrown at load",
+            files: vec![
                 ("handler.lua", "error(\"thrown at load\")"),
                 ("schema.lua", SCHEMA),
             ],
-        ),
-        (
-            "PLUGIN_SYNTAX_ERROR",
-            "schema.lua:1:",
-            vec![
+        },
+        Case {
+            code: "PLUGIN_SYNTAX_ERROR",
+            expected_text: "schema.lua:1:",
+            files: vec![
                 ("handler.lua", valid_handler.as_str()),
                 ("schema.lua", "return { name = "),
             ],
-        ),
-        (
-            "BAD_SCHEMA",
-            "non-array daos",
-            vec![
+        },
+        Case {
+            code: "BAD_SCHEMA",
+            expected_text: "non-array daos",
+            files: vec![
                 ("handler.lua", valid_handler.as_str()),
                 ("schema.lua", SCHEMA),
                 ("daos.lua", "return { things = { name = \"things\" } }"),
             ],
-        ),
+        },
     ];
 
-    for (code, expected_text, files) in cases {
+    for Case {
+        code,
+        expected_text,
+        files,
+    } in cases
+    {
         let mut wanted = node.write_plugin("hello", "1.0.0", "");
         let bad = node.write_link_dir(&[("bad", "1.0.0", &files)]);
 
@@ -211,8 +223,8 @@ async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it(
         "function H:init_worker() error('boom in init_worker') end",
     );
 
-    // A worker that failed to initialize logs that again for each request. One arrives just before
-    // the second reload.
+    // A worker that failed to initialize logs an error for each request. Send it a request just
+    // before the second reload, which is the rollback. That error must not fail the rollback.
     let log = node.prefix().join("logs/error.log");
     let count_worker_errors = || {
         fs::read_to_string(&log)
@@ -242,7 +254,8 @@ async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it(
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED);
     assert_eq!(reloads.into_inner(), 2);
 
-    // An agent that ended before it could record the proof reads the same log.
+    // Delete the agent's record that the rollback was verified, as if it had crashed before writing
+    // it. A new agent then reads the log again, and must ignore that error too.
     let path = node.config().state_dir.join("kong.json");
     let mut record: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     record["proof"] = Value::Null;

@@ -117,7 +117,7 @@ async fn entities_are_found_and_deleted_by_id() {
         ["cors", "hello"].map(str::to_owned).into()
     );
 
-    // Deleting is idempotent, and an id cannot lead to another kind of entity.
+    // Deleting twice succeeds. An id with `..` cannot delete another kind of entity.
     for entity in &entities {
         kong.delete_entity(&entity.id).await.unwrap();
         kong.delete_entity(&entity.id).await.unwrap();
@@ -190,7 +190,8 @@ async fn a_reload_outlasts_an_outage_and_only_a_bad_release_fails() {
             database.reconnect();
         };
         let intent = Default::default();
-        tokio::join!(kong.enact(wanted, before, &intent, &progress), end_outage).0
+        let (result, ()) = tokio::join!(kong.enact(wanted, before, &intent, &progress), end_outage);
+        result
     };
 
     let no_plugin = without("hello");

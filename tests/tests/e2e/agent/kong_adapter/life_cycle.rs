@@ -179,8 +179,8 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     );
     assert!(kong.prove_running(&second).await.is_err());
 
-    // Kong replaces killed workers by new ones with the old code. They are newer than the prepared
-    // configuration.
+    // Kill the workers. Their replacements start after `kong prepare`, but still run the old code.
+    // The agent must not take their start time as evidence of a reload.
     let workers = node.workers();
     for pid in &workers {
         kill(&(*pid).into());

@@ -26,6 +26,13 @@ struct PreparedFile {
     lines: BTreeSet<String>,
 }
 
+#[derive(Debug, PartialEq)]
+enum FilesUpdatedBy {
+    /// The agent only replaced the link directory in the files.
+    AgentEdit,
+    KongPrepare,
+}
+
 /// A node that runs a plugin, with an adapter whose commands are recorded.
 struct NodeWithPlugin {
     node: Node,
@@ -53,8 +60,8 @@ impl NodeWithPlugin {
         }
     }
 
-    /// Upgrades the plugin, and returns whether `kong prepare` ran in the node's prefix.
-    async fn upgrade_runs_prepare(&mut self) -> bool {
+    /// Upgrades the plugin, and finds out from the recorded commands what updated the files.
+    async fn upgrade(&mut self) -> FilesUpdatedBy {
         self.upgrades += 1;
         let command_log = self.node.path("commands");
         let version = format!("1.{}.0", self.upgrades);
@@ -65,10 +72,15 @@ impl NodeWithPlugin {
         self.running = wanted;
 
         let prefix = format!("-p {}", self.node.prefix().display());
-        fs::read_to_string(command_log)
-            .unwrap()
+        let commands = fs::read_to_string(command_log).unwrap();
+        let has_run_prepare = commands
             .lines()
-            .any(|line| line.starts_with("prepare") && line.contains(&prefix))
+            .any(|line| line.starts_with("prepare") && line.contains(&prefix));
+        if has_run_prepare {
+            FilesUpdatedBy::KongPrepare
+        } else {
+            FilesUpdatedBy::AgentEdit
+        }
     }
 
     fn prepared_files(&self) -> BTreeMap<String, PreparedFile> {
@@ -104,9 +116,10 @@ async fn an_upgrade_leaves_the_files_that_kong_would_have_prepared() {
 
     // Ten upgrades reach `gen/10`, whose name is longer than `gen/9` and begins with `gen/1`.
     for _ in 0..10 {
-        assert!(!fixture.upgrade_runs_prepare().await);
+        assert_eq!(fixture.upgrade().await, FilesUpdatedBy::AgentEdit);
     }
 
+    // A real `kong prepare` must now change nothing.
     let edited_files = fixture.prepared_files();
     let output = fixture
         .node
@@ -128,11 +141,16 @@ async fn kong_prepares_once_after_a_change_of_kong_conf_or_of_a_file_that_it_nam
     let mut fixture = NodeWithPlugin::start(node).await;
 
     for file in [hosts, fixture.node.conf()] {
-        assert!(!fixture.upgrade_runs_prepare().await);
+        assert_eq!(fixture.upgrade().await, FilesUpdatedBy::AgentEdit);
         fs::write(&file, fs::read_to_string(&file).unwrap() + "# edited\n").unwrap();
-        assert!(fixture.upgrade_runs_prepare().await, "{}", file.display());
+        assert_eq!(
+            fixture.upgrade().await,
+            FilesUpdatedBy::KongPrepare,
+            "{}",
+            file.display()
+        );
     }
-    assert!(!fixture.upgrade_runs_prepare().await);
+    assert_eq!(fixture.upgrade().await, FilesUpdatedBy::AgentEdit);
 }
 
 #[tokio::test]

@@ -124,7 +124,7 @@ async fn a_failed_change_is_rolled_back_by_another_restart() {
     assert_eq!(node.reload_count(), 0);
 }
 
-/// The agent finds the obstacle before it stops Kong.
+/// Kong cannot start without a plugin that is still configured. The agent checks that first.
 #[tokio::test]
 async fn kong_is_not_stopped_for_a_configuration_that_cannot_start() {
     let Some((node, _database)) = Node::on_database() else {
@@ -152,25 +152,29 @@ async fn a_killed_agent_finishes_the_change() {
 
     // Install and remove in turns, and interrupt each pair 40 ms later than the one before.
     for step in 0..20 {
-        let (to, from) = if step % 2 == 0 {
+        let is_install = step % 2 == 0;
+        let (to, from) = if is_install {
             (&wanted, &no_plugin)
         } else {
             (&no_plugin, &wanted)
         };
         let limit = Duration::from_millis(40 * (step / 2));
+
+        // The timeout drops the change wherever it is, like a kill. A new adapter takes over.
         let _ = tokio::time::timeout(limit, enact(&node.restarting_gateway(), to, from)).await;
         let kong = node.restarting_gateway();
 
         // Retry like the agent's loop, because the old master can end during these steps.
-        let mut tries = 0..10;
+        let mut failures = 0;
         while let Err(error) = enact(&kong, to, from).await {
-            assert!(tries.next().is_some(), "step {step}: {error:?}");
+            failures += 1;
+            assert!(failures <= 10, "step {step}: {error:?}");
             if kong.observe().await.stopped_by_us {
                 assert_eq!(kong.roll_back(from, &|_| {}).await, Ok(()), "step {step}");
                 times_down += 1;
             }
         }
-        assert_eq!(node.loaded("hello").is_some(), step % 2 == 0);
+        assert_eq!(node.loaded("hello").is_some(), is_install);
         assert_eq!(kong.prove_running(to).await, Ok(()));
     }
     assert_eq!(node.read_conf(), original);

@@ -1,6 +1,6 @@
 //! The scratch Kong: a second Kong in a temporary prefix, in which a preflight tests plugins.
 //!
-//! It must touch nothing of the running Kong (I20). These tests check which settings it inherits,
+//! It must touch nothing of the running Kong. These tests check which settings it inherits,
 //! and what the agent reports when it cannot run.
 //!
 //! `node` is one Kong, and `node.gateway()` is the agent's adapter to it. `enact(kong, to, from)`
@@ -40,6 +40,7 @@ pub fn write_kong_wrapper(node: &Node, shell_code: &str) -> PathBuf {
 
 #[tokio::test]
 async fn a_scratch_kong_starts_without_the_nodes_listeners_files_and_peers() {
+    // The port and the value `/node-only` mark the settings that must not reach the scratch Kong.
     let port = ports::reserve(1).unwrap()[0];
     // Of these settings, only `lua_max_post_args` is safe to inherit.
     let node_settings = format!(
@@ -110,7 +111,7 @@ async fn no_command_in_a_scratch_prefix_opens_the_nodes_store() {
     let kong = node.gateway();
     let wanted = node.write_plugin("hello", "1.0.0", "");
 
-    // Kong creates a store that is missing.
+    // Move the node's LMDB store away. A command that opened the store would create it again.
     fs::rename(&store, &moved_store).unwrap();
     boot_preflight(&kong, &wanted).await.unwrap();
     assert!(!store.exists());
@@ -254,11 +255,11 @@ async fn without_enough_memory_the_preflight_only_parses_and_the_node_reports_it
     );
 
     // Broken plugins are still rejected, without a start of Kong.
-    for (code, expected) in [
+    for (lua_code, expected) in [
         ("end", Code::PLUGIN_SYNTAX_ERROR),
         ("error('no')", Code::NO_PREFLIGHT),
     ] {
-        let failure = boot_preflight(&kong, &node.write_plugin("hello", "2.0.0", code))
+        let failure = boot_preflight(&kong, &node.write_plugin("hello", "2.0.0", lua_code))
             .await
             .unwrap_err();
         assert_eq!(failure.code, expected, "{failure}");

@@ -27,7 +27,7 @@ struct SmallDiskNode {
     fixture: AgentFixture,
     disk: SmallFilesystem,
     initial_footprint: Footprint,
-    files: Vec<String>,
+    initial_files: Vec<String>,
 }
 
 impl SmallDiskNode {
@@ -40,12 +40,12 @@ impl SmallDiskNode {
         // Create the directories that the agent creates when it starts.
         let _opened = kctl_node_agent::packages::Packages::open(&lua_dir, None).unwrap();
         let initial_footprint = fixture.node.footprint();
-        let files = list_recursively(&lua_dir);
+        let initial_files = list_recursively(&lua_dir);
         Some(Self {
             fixture,
             disk,
             initial_footprint,
-            files,
+            initial_files,
         })
     }
 
@@ -97,7 +97,8 @@ impl SmallDiskNode {
                 started_at.elapsed() < deadline(),
                 "the agent stages nothing"
             );
-            // Queues the next blocker, then drops the former. The work between them runs.
+            // The assignment queues a new blocking task, and then ends the previous one. So only
+            // the work that the agent has queued between the two can run.
             blocker = occupy_blocking_thread();
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -122,7 +123,7 @@ impl SmallDiskNode {
             .into_iter()
             .filter(|f| f != "ballast")
             .collect();
-        assert_eq!(files, self.files);
+        assert_eq!(files, self.initial_files);
     }
 
     fn assert_loaded(&self) {
@@ -167,6 +168,8 @@ async fn a_plugin_that_does_not_fit_waits_for_free_space() {
         return;
     };
     node.request_plugin(3, 1 << 20);
+
+    // `fill` writes a ballast file that leaves only this much space free.
     let ballast = node.disk.fill(6 * MIB);
     let reason = node.run_until_waiting().await;
     assert_eq!(reason.code, Code::DISK_FULL);
@@ -197,7 +200,8 @@ async fn many_small_files_take_more_room_than_their_bytes() {
     };
     node.request_plugin(1500, 1);
 
-    // Enough for the bytes, their archive and the reserve, but not for one page per file.
+    // Leave 7 MiB free. That is enough for the files' bytes, their archive and the space that the
+    // agent keeps in reserve, but not for one page of the file system per file.
     node.disk.fill(7 * MIB);
     let reason = node.run_until_waiting().await;
     assert_eq!(reason.code, Code::DISK_FULL, "{reason}");

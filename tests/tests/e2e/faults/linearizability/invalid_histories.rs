@@ -8,14 +8,24 @@
 //! | `0! "accepted"` | Its call ends with this result |
 //! | `0.` | Its call ends, and the effect is unknown |
 //! | `0-` | Its call ends without effect |
+//!
+//! | Call | Meaning |
+//! |---|---|
+//! | `register NODE BOOT` | Stores the boot counter; `SUPERSEDED` if a higher one is stored |
+//! | `read NODE` | Returns the stored boot counter, or `null` |
+//! | `release PLUGIN` | Registers a release of the plugin |
+//! | `start ID PLUGIN REQUEST` | Starts an operation that locks the plugin, or gets `PLUGIN_BUSY` |
+//! | `holder PLUGIN` | Returns the id of the operation that locks the plugin |
 
 use kctl_tests::history::{Verdict, check, parse};
 
 struct BrokenHistory {
     description: &'static str,
     lines: &'static [&'static str],
-    /// The index of the wrong line, and the text that makes the history linearizable.
-    correction: (usize, &'static str),
+    /// The index of the wrong line.
+    wrong_line: usize,
+    /// The replacement for that line that makes the history linearizable.
+    correction: &'static str,
 }
 
 /// Expands the short notation to the JSON lines that the checker reads.
@@ -24,9 +34,10 @@ fn expand_history(lines: &[&str]) -> String {
 }
 
 fn expand_event(line: &str) -> String {
-    let (process, rest) = line.split_at(1);
-    let words: Vec<_> = rest[1..].split_whitespace().collect();
-    match (&rest[..1], &words[..]) {
+    let process = &line[..1];
+    let marker = &line[1..2];
+    let words: Vec<_> = line[2..].split_whitespace().collect();
+    match (marker, &words[..]) {
         ("!", [result]) => format!(r#"{{"process":{process},"type":"ok","told":{result}}}"#),
         (".", []) => format!(r#"{{"process":{process},"type":"info"}}"#),
         ("-", []) => format!(r#"{{"process":{process},"type":"fail"}}"#),
@@ -55,7 +66,8 @@ const BROKEN: [BrokenHistory; 12] = [
             "1? read n1",
             "1! null",
         ],
-        correction: (3, "1! 5"),
+        wrong_line: 3,
+        correction: "1! 5",
     },
     BrokenHistory {
         description: "a later read returns an older value",
@@ -67,22 +79,26 @@ const BROKEN: [BrokenHistory; 12] = [
             "1! null",
             r#"0! "accepted""#,
         ],
-        correction: (4, "1! 5"),
+        wrong_line: 4,
+        correction: "1! 5",
     },
     BrokenHistory {
         description: "a read returns a value before it is written",
         lines: &["1? read n1", "1! 5", "0? register n1 5", r#"0! "accepted""#],
-        correction: (1, "1! null"),
+        wrong_line: 1,
+        correction: "1! null",
     },
     BrokenHistory {
         description: "a read returns a value that was never written",
         lines: &["0? register n1 5", r#"0! "accepted""#, "1? read n1", "1! 6"],
-        correction: (3, "1! 5"),
+        wrong_line: 3,
+        correction: "1! 5",
     },
     BrokenHistory {
         description: "a call without effect is visible",
         lines: &["0? register n1 5", "0-", "1? read n1", "1! 5"],
-        correction: (1, "0."),
+        wrong_line: 1,
+        correction: "0.",
     },
     BrokenHistory {
         description: "an older boot is accepted after a newer one",
@@ -92,7 +108,8 @@ const BROKEN: [BrokenHistory; 12] = [
             "1? register n1 4",
             r#"1! "accepted""#,
         ],
-        correction: (3, r#"1! "SUPERSEDED""#),
+        wrong_line: 3,
+        correction: r#"1! "SUPERSEDED""#,
     },
     BrokenHistory {
         description: "an older boot is rejected before a newer one is registered",
@@ -102,7 +119,8 @@ const BROKEN: [BrokenHistory; 12] = [
             "0? register n1 5",
             r#"0! "accepted""#,
         ],
-        correction: (1, r#"1! "accepted""#),
+        wrong_line: 1,
+        correction: r#"1! "accepted""#,
     },
     BrokenHistory {
         description: "two operations lock one plugin",
@@ -114,7 +132,8 @@ const BROKEN: [BrokenHistory; 12] = [
             r#"0! "accepted""#,
             r#"1! "accepted""#,
         ],
-        correction: (5, r#"1! "PLUGIN_BUSY""#),
+        wrong_line: 5,
+        correction: r#"1! "PLUGIN_BUSY""#,
     },
     BrokenHistory {
         description: "a rejected operation locks the plugin",
@@ -128,7 +147,8 @@ const BROKEN: [BrokenHistory; 12] = [
             "1? holder p",
             r#"1! "b""#,
         ],
-        correction: (7, r#"1! "a""#),
+        wrong_line: 7,
+        correction: r#"1! "a""#,
     },
     BrokenHistory {
         description: "a repeated request is rejected",
@@ -140,7 +160,8 @@ const BROKEN: [BrokenHistory; 12] = [
             "1? start a p ra",
             r#"1! "PLUGIN_BUSY""#,
         ],
-        correction: (5, r#"1! "accepted""#),
+        wrong_line: 5,
+        correction: r#"1! "accepted""#,
     },
     BrokenHistory {
         description: "an unknown call takes effect, is undone, and takes effect again",
@@ -154,7 +175,8 @@ const BROKEN: [BrokenHistory; 12] = [
             "1? read n1",
             "1! 5",
         ],
-        correction: (5, "1! 5"),
+        wrong_line: 5,
+        correction: "1! 5",
     },
     BrokenHistory {
         description: "two readers see two writes in different orders",
@@ -172,7 +194,8 @@ const BROKEN: [BrokenHistory; 12] = [
             r#"0! "accepted""#,
             r#"1! "accepted""#,
         ],
-        correction: (9, "3! 1"),
+        wrong_line: 9,
+        correction: "3! 1",
     },
 ];
 
@@ -187,9 +210,8 @@ fn broken_histories_are_detected_and_corrected_ones_pass() {
             broken.description
         );
 
-        let (index, correct_line) = broken.correction;
         let mut corrected_lines = broken.lines.to_vec();
-        corrected_lines[index] = correct_line;
+        corrected_lines[broken.wrong_line] = broken.correction;
         let verdict = judge(&corrected_lines);
         assert!(
             matches!(verdict, Verdict::Linearizable(_)),

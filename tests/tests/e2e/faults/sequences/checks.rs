@@ -21,7 +21,8 @@ use super::websockets::send;
 
 /// How often each request is sent, so that it reaches more than one worker.
 const REPEATS: usize = 3;
-/// Below a minute, because then `status` forgets an error even if its release still runs.
+/// How long `status` may take to report no problem. This must be less than a minute: after a
+/// minute, `status` forgets an error even if the release that caused it still runs.
 const QUIET_WITHIN: Duration = Duration::from_secs(40);
 
 #[derive(Debug, PartialEq)]
@@ -118,8 +119,10 @@ pub fn problem_codes(status: &Value) -> Vec<&str> {
 
 /// Checks that no unexpected operation runs, and that `status` soon reports no problem.
 pub fn assert_idle(gateway: &Gateway, model: &Model, has_websockets: bool) {
-    // A disabled plugin is a paused removal.
-    let expected: &[&str] = if model.is_disabled {
+    // kctl disables a plugin by pausing its removal. That operation stays open, and `status`
+    // reports it as waiting.
+    let expected_operations = usize::from(model.is_disabled);
+    let expected_codes: &[&str] = if model.is_disabled {
         &["OPERATION_WAITING"]
     } else {
         &[]
@@ -128,8 +131,7 @@ pub fn assert_idle(gateway: &Gateway, model: &Model, has_websockets: bool) {
         let status = gateway.status();
         let running = status["operations"].as_array().map_or(0, Vec::len);
         assert_eq!(
-            running,
-            expected.len(),
+            running, expected_operations,
             "an operation is left running\n{status:#}"
         );
         assert_fixes_parse(&status);
@@ -139,10 +141,11 @@ pub fn assert_idle(gateway: &Gateway, model: &Model, has_websockets: bool) {
             // Open websockets rightly keep old workers alive.
             codes.retain(|code| *code != "OLD_WORKERS");
         }
-        (codes == expected).then_some(())
+        (codes == expected_codes).then_some(())
     });
 }
 
+/// Checks the commands that `status` suggests as the fix of each problem.
 pub fn assert_fixes_parse(status: &Value) {
     for item in status["attention"].as_array().into_iter().flatten() {
         assert_commands_parse(item["fix"].as_str().unwrap_or_default());
@@ -152,8 +155,8 @@ pub fn assert_fixes_parse(status: &Value) {
 /// Checks that kctl's own parser accepts every command that `text` suggests.
 pub fn assert_commands_parse(text: &str) {
     for command in suggested_commands(text) {
-        // kctl rejects this format and this directory right after it has parsed its arguments, so
-        // nothing runs.
+        // The command must be parsed but not run. So it gets an unsupported output format and an
+        // impossible state directory, which kctl rejects only after it has parsed its arguments.
         let mut kctl = Command::new(kctl_binary());
         kctl.args(command.split(' '))
             .args(["-o", "sarif"])

@@ -30,10 +30,10 @@ enum Kongs {
 
 pub struct Gateway {
     pub setup: Setup,
-    /// Empty for [`Layout::OneUser`].
+    /// The nodes with the users and file owners of Kong's package. Empty for [`Layout::OneUser`].
     packaged: Vec<PackagedNode>,
     kongs: Kongs,
-    /// The first one has an Admin API.
+    /// Each node's entry in the cluster's `dev.json`. The first node always has an Admin API.
     pub nodes: Vec<Value>,
 }
 
@@ -82,6 +82,7 @@ impl Gateway {
 
         gateway.wait_until_ready();
         if setup.store == Store::DbLess {
+            // Without a database, kctl configures plugins by editing Kong's declarative file.
             until("kctl to own the files", || {
                 (gateway.kctl(&["group", "set", "--own-config"]).code == 0).then_some(())
             });
@@ -110,7 +111,7 @@ impl Gateway {
         }
     }
 
-    /// The nodes that serve clients.
+    /// The nodes that serve clients. In hybrid mode, the first node is Kong's control plane.
     pub fn proxies(&self) -> &[Value] {
         if self.setup.store == Store::Hybrid {
             &self.nodes[1..]
@@ -185,14 +186,12 @@ impl Gateway {
 
 /// Restarts the node's Kong with the settings that the setup needs.
 fn configure(node: &Value, setup: Setup) {
-    // With one worker, a single websocket keeps a whole set of old workers. With several, Kong 3.4
-    // itself can give a plugin in Go the wrong configuration.
-    let workers = if setup.connections == Connections::Websockets || setup.language == Language::Go
-    {
-        "1"
-    } else {
-        "2"
-    };
+    // Two setups need a single worker. With websockets, one connection must keep all workers from
+    // before a reload alive. With Go, Kong 3.4 can give the plugin the wrong configuration if it
+    // has several workers.
+    let needs_single_worker =
+        setup.connections == Connections::Websockets || setup.language == Language::Go;
+    let workers = if needs_single_worker { "1" } else { "2" };
     let mut lines = vec![
         ("nginx_main_worker_processes", workers),
         ("db_update_frequency", "0.5"),
@@ -221,18 +220,18 @@ fn service() -> Value {
     json!({"name": "shop", "url": format!("http://{}", *UPSTREAM), "read_timeout": READ_TIMEOUT_MS})
 }
 
-/// The route of the websockets is last, so a Kong that serves it has all of them.
+/// All routes of the setup. The route of the websockets is last, so a Kong that serves that route
+/// has all others too.
 fn routes(setup: Setup) -> impl Iterator<Item = Value> {
-    let unused = if setup.routes == Routes::Thousand {
-        0..1000
-    } else {
-        0..0
-    };
-    let names = unused.map(|number| format!("unused-{number}"));
-    let names = names
-        .chain(Route::ALL.iter().map(Route::to_string))
-        .chain([websockets::ROUTE.to_owned()]);
-    names.map(|name| json!({"name": name, "paths": [format!("/{name}")]}))
+    let mut names = Vec::new();
+    if setup.routes == Routes::Thousand {
+        names.extend((0..1000).map(|number| format!("unused-{number}")));
+    }
+    names.extend(Route::ALL.iter().map(Route::to_string));
+    names.push(websockets::ROUTE.to_owned());
+    names
+        .into_iter()
+        .map(|name| json!({"name": name, "paths": [format!("/{name}")]}))
 }
 
 /// Creates an entity through the node's Admin API.

@@ -61,13 +61,29 @@ pub struct ApplyFile {
     pub configs: Configs,
 }
 
+/// An entry of the plugin's history, to which `kctl plugin undo` can return.
+#[derive(Clone, Copy, Debug)]
+enum Revision {
+    Installed(Release),
+    Removed,
+}
+
+impl Revision {
+    fn release(self) -> Option<Release> {
+        match self {
+            Self::Installed(release) => Some(release),
+            Self::Removed => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Model {
     setup: Setup,
-    /// Counts the commands. It makes each version and each value new.
+    /// The number of the next command. New versions and values contain it, so they are unique.
     step: u32,
-    /// The plugin's revisions; `None` is a removal.
-    history: Vec<Option<Release>>,
+    /// The plugin's revisions, oldest first.
+    history: Vec<Revision>,
     pub is_disabled: bool,
     /// The configurations that kctl manages.
     configs: Configs,
@@ -98,11 +114,11 @@ impl Model {
         if self.is_disabled {
             None
         } else {
-            *self.history.last()?
+            self.history.last()?.release()
         }
     }
 
-    /// The configuration with which the plugin runs on the route.
+    /// The configuration with which the plugin runs on the route; `None` if it does not run there.
     pub fn config(&self, route: Route) -> Option<&Config> {
         self.release()?;
         if route == Route::ByHand {
@@ -112,6 +128,7 @@ impl Model {
         }
     }
 
+    /// Whether the schema of the running release has the field `extra`.
     pub fn has_extra(&self) -> bool {
         self.release().is_some_and(|release| release.has_extra)
     }
@@ -134,7 +151,7 @@ impl Model {
         }
     }
 
-    /// A new release that has `extra` if its language can.
+    /// A new release that has the field `extra`, unless the plugin is written in Go.
     pub fn new_release_with_extra(&self, flaw: Option<Flaw>) -> Release {
         Release {
             has_extra: self.setup.language == Language::Lua,
@@ -158,7 +175,8 @@ impl Model {
         1000 + self.step
     }
 
-    /// The first file keeps the schema. Later ones use `extra`.
+    /// A file for `kctl apply`, with a new release and a new configuration of the busy route. The
+    /// first file's release keeps the running schema; later ones have `extra` if they are in Lua.
     pub fn new_file(&self) -> ApplyFile {
         let release = if self.oldest_file.is_none() {
             self.new_release(None)
@@ -177,8 +195,10 @@ impl Model {
 
     /// The previous revision, unless that is a removal or a flawed release.
     fn undo_target(&self) -> Option<Release> {
-        let former = *self.history.iter().nth_back(1)?;
-        former.filter(|release| release.flaw.is_none())
+        let [.., Revision::Installed(previous), _current] = self.history[..] else {
+            return None;
+        };
+        previous.flaw.is_none().then_some(previous)
     }
 
     /// Whether a user would run the command now.
@@ -187,7 +207,7 @@ impl Model {
             return matches!(command, Command::Enable | Command::Restart);
         }
         let is_installed = self.release().is_some();
-        let is_used = self.config(Route::Busy).is_some();
+        let runs_on_busy_route = self.config(Route::Busy).is_some();
         match command {
             Command::Install
             | Command::InstallBroken
@@ -198,9 +218,11 @@ impl Model {
             Command::SetKey | Command::SetIdleKey | Command::Disable | Command::Remove => {
                 is_installed
             }
-            Command::InstallThrowing | Command::HarmAndUndo | Command::DetachAndAbort => is_used,
+            Command::InstallThrowing | Command::HarmAndUndo | Command::DetachAndAbort => {
+                runs_on_busy_route
+            }
             Command::ChangeSchema => is_installed && self.setup.language == Language::Lua,
-            Command::SetExtra => is_used && self.has_extra(),
+            Command::SetExtra => runs_on_busy_route && self.has_extra(),
             Command::ResetExtra => self.chosen_extra().is_some(),
             Command::ConfigureByHand => {
                 is_installed && self.by_hand.is_none() && self.setup.store != Store::DbLess
@@ -215,12 +237,12 @@ impl Model {
                 .is_some_and(|target| Some(target) != self.release()),
             Command::UndoToFirst => {
                 (2..=KEPT_REVISIONS).contains(&self.history.len())
-                    && self.history[0] != self.release()
+                    && self.history[0].release() != self.release()
             }
         }
     }
 
-    /// Updates the model to the state after `command`.
+    /// Updates the model to the state after `command`, which [`Self::allows`] must accept.
     pub fn advance(&mut self, command: Command) {
         let key = self.new_key();
         let extra = self.new_extra();
@@ -231,20 +253,25 @@ impl Model {
             Command::ChangeSchema => self.install(self.new_release_with_other_schema()),
             Command::HarmAndUndo => {
                 let harmful = self.new_release_with_extra(Some(Flaw::Throws));
-                self.history.extend([Some(harmful), self.release()]);
+                let restored = self.release().unwrap();
+                self.history.push(Revision::Installed(harmful));
+                self.history.push(Revision::Installed(restored));
             }
-            Command::SetKey => self.edit(Route::Busy, |config| config.key = key),
-            Command::SetIdleKey => self.edit(Route::Idle, |config| config.key = key),
-            Command::SetExtra => self.edit(Route::Busy, |config| config.extra = Some(extra)),
-            Command::ResetExtra => self.edit(Route::Busy, |config| config.extra = None),
+            Command::SetKey => self.edit_config(Route::Busy, |config| config.key = key),
+            Command::SetIdleKey => self.edit_config(Route::Idle, |config| config.key = key),
+            Command::SetExtra => self.edit_config(Route::Busy, |config| config.extra = Some(extra)),
+            Command::ResetExtra => self.edit_config(Route::Busy, |config| config.extra = None),
             Command::ConfigureByHand => self.by_hand = Some(Config { key, extra: None }),
-            Command::UndoConfig => self.configure(self.former_configs.clone().unwrap()),
+            Command::UndoConfig => self.replace_configs(self.former_configs.clone().unwrap()),
             Command::Apply => self.apply(self.new_file()),
             Command::ApplyFormer => self.apply(self.oldest_file.clone().unwrap()),
             Command::Disable => self.is_disabled = true,
             Command::Enable => self.is_disabled = false,
-            Command::Remove => self.history.push(None),
-            Command::Undo => self.history.push(self.undo_target()),
+            Command::Remove => self.history.push(Revision::Removed),
+            Command::Undo => {
+                let target = self.undo_target().unwrap();
+                self.history.push(Revision::Installed(target));
+            }
             Command::UndoToFirst => self.history.push(self.history[0]),
             // These commands fail, are aborted, or change nothing.
             Command::InstallThrowing
@@ -258,17 +285,19 @@ impl Model {
     }
 
     fn install(&mut self, release: Release) {
-        // After a removal, only an undo brings configurations back.
+        // An install after a removal starts without configurations. Only an undo restores them.
         if self.release().is_none() {
             self.configs.clear();
             self.former_configs = None;
             self.by_hand = None;
         }
-        self.history.push(Some(release));
+        self.history.push(Revision::Installed(release));
     }
 
     fn apply(&mut self, mut file: ApplyFile) {
-        self.oldest_file.get_or_insert(file.clone());
+        if self.oldest_file.is_none() {
+            self.oldest_file = Some(file.clone());
+        }
         self.install(file.release);
         // A file without the field leaves the remembered value of `extra` in place.
         if !file.release.has_extra {
@@ -276,17 +305,17 @@ impl Model {
                 config.extra = self.configs.get(route).and_then(|former| former.extra);
             }
         }
-        self.configure(file.configs);
+        self.replace_configs(file.configs);
     }
 
-    fn edit(&mut self, route: Route, change: impl FnOnce(&mut Config)) {
+    fn edit_config(&mut self, route: Route, change: impl FnOnce(&mut Config)) {
         let mut configs = self.configs.clone();
         change(configs.entry(route).or_default());
-        self.configure(configs);
+        self.replace_configs(configs);
     }
 
     /// Replaces the configurations. Only a real change makes a revision that can be undone.
-    fn configure(&mut self, configs: Configs) {
+    fn replace_configs(&mut self, configs: Configs) {
         if configs != self.configs {
             self.former_configs = Some(std::mem::replace(&mut self.configs, configs));
         }

@@ -9,6 +9,7 @@
 //! `word_enum!` gives each variant its word in that text.
 
 use std::fmt;
+use std::ops::Range;
 
 use kctl_shared::word_enum;
 use proptest::prelude::*;
@@ -19,6 +20,7 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use super::model::Model;
 
 word_enum! {
+    /// Where Kong keeps its configuration.
     pub enum Store {
         Postgres = "postgres",
         DbLess = "db-less",
@@ -27,6 +29,7 @@ word_enum! {
 }
 
 word_enum! {
+    /// Whether kctl works through a control plane and agents, or with `--local`.
     pub enum Control {
         Cluster = "cluster",
         Local = "local",
@@ -56,6 +59,7 @@ word_enum! {
 }
 
 word_enum! {
+    /// Which users own Kong's files and run its master process.
     pub enum Layout {
         /// The user of the test owns and runs everything.
         OneUser = "one-user",
@@ -80,13 +84,13 @@ word_enum! {
         HarmAndUndo = "harm-and-undo",
         /// An install pauses after its first wave, and the user aborts it.
         CanaryAndAbort = "canary-and-abort",
-        /// The same for an undo.
+        /// An undo pauses after its first wave, and the user aborts it.
         UndoAndAbort = "undo-and-abort",
-/// A removal stops after it has deleted the configurations, and the user aborts it.
+        /// A removal stops after it has deleted the configurations, and the user aborts it.
         DetachAndAbort = "detach-and-abort",
-/// Sets the plugin's field `key` on the route with traffic.
+        /// Sets the plugin's field `key` on the route with traffic.
         SetKey = "set-key",
-/// The same on the route without traffic.
+        /// Sets `key` on the route without traffic.
         SetIdleKey = "set-idle-key",
         SetExtra = "set-extra",
         ResetExtra = "reset-extra",
@@ -197,6 +201,7 @@ pub struct Script {
 }
 
 impl Script {
+    /// Draws commands by their weight, until `length` of them were possible in that order.
     pub fn random(seed: u64, length: usize) -> Self {
         let mut runner = TestRunner::new(Config {
             rng_seed: RngSeed::Fixed(seed),
@@ -230,7 +235,11 @@ impl Script {
 
         // The layout is optional.
         let layout = commands.first().and_then(|word| Layout::parse(word));
-        let commands = &commands[usize::from(layout.is_some())..];
+        let commands = if layout.is_some() {
+            &commands[1..]
+        } else {
+            commands
+        };
         let setup = Setup {
             store: Store::parse(store).expect(store),
             control: Control::parse(control).expect(control),
@@ -251,27 +260,35 @@ impl Script {
     /// The candidates for shrinking: scripts that omit consecutive commands but keep the last one.
     /// The longest omissions come first.
     pub fn shrink_candidates(&self) -> impl Iterator<Item = Self> {
-        let last = self.commands.len() - 1;
-        let mut gaps = Vec::new();
-        let mut gap_length = last.div_ceil(2).max(1);
-        while gap_length > 0 {
-            for end in (1..=last).rev().step_by(gap_length) {
-                gaps.push(end.saturating_sub(gap_length)..end);
-            }
-            gap_length /= 2;
-        }
-
-        let scripts = gaps.into_iter().map(|gap| {
-            let rest = self.commands[..gap.start]
-                .iter()
-                .chain(&self.commands[gap.end..]);
-            Self {
-                setup: self.setup,
-                commands: keep_possible(self.setup, rest.copied()).collect(),
-            }
-        });
-        scripts.filter(|script| script.commands.last() == self.commands.last())
+        let gaps = list_gaps(self.commands.len() - 1);
+        gaps.into_iter()
+            .map(|gap| self.without_commands(gap))
+            .filter(|script| script.commands.last() == self.commands.last())
     }
+
+    /// This script without the commands in `gap`, and without those that then become impossible.
+    fn without_commands(&self, gap: Range<usize>) -> Self {
+        let mut commands = self.commands.clone();
+        commands.drain(gap);
+        Self {
+            setup: self.setup,
+            commands: keep_possible(self.setup, commands.into_iter()).collect(),
+        }
+    }
+}
+
+/// Divides `0..count` into halves, then into quarters, and so on, each time from the end. For a
+/// count of 4, the ranges are `2..4`, `0..2`, `3..4`, `2..3`, `1..2` and `0..1`.
+fn list_gaps(count: usize) -> Vec<Range<usize>> {
+    let mut gaps = Vec::new();
+    let mut gap_length = count.div_ceil(2).max(1);
+    while gap_length > 0 {
+        for end in (1..=count).rev().step_by(gap_length) {
+            gaps.push(end.saturating_sub(gap_length)..end);
+        }
+        gap_length /= 2;
+    }
+    gaps
 }
 
 /// Skips each command that makes no sense after the earlier ones.

@@ -39,7 +39,8 @@ pub struct User {
 }
 
 impl User {
-    pub fn of(setup: Setup) -> Self {
+    /// Starts the Kongs of `setup`, without the plugin.
+    pub fn start(setup: Setup) -> Self {
         Self {
             websockets: Vec::new(),
             gateway: Gateway::start(setup),
@@ -87,7 +88,8 @@ impl User {
         checks::assert_idle(&self.gateway, &self.model, !self.websockets.is_empty());
     }
 
-    /// Tries a throwing release while no client closes its websocket, and gives up.
+    /// Checks that an install waits while the websockets keep too many old workers alive, and then
+    /// aborts it. The release throws, so clients would notice if it reached Kong.
     pub fn assert_change_waits_for_old_workers(&mut self) {
         let _clients = self.start_clients();
         self.install(
@@ -106,20 +108,23 @@ impl User {
     }
 
     /// Opens another websocket before a command that reloads Kong, which keeps a worker set alive.
-    /// Closes the oldest ones only where kctl would rightly wait for them.
+    /// First closes the websockets for which kctl would rightly wait.
     fn rotate_websockets(&mut self, command: Command) {
-        let is_fix = self.last_command == Some(Command::InstallThrowing);
-        let limit = match command {
-            _ if self.gateway.setup.connections == Connections::Short => return,
-            Command::Disable | Command::Remove | Command::Restart => {
-                return self.websockets.clear();
-            }
-            // The way back must not wait for old workers (I24).
+        if self.gateway.setup.connections == Connections::Short {
+            return;
+        }
+        let follows_rollback = self.last_command == Some(Command::InstallThrowing);
+        match command {
+            Command::Disable | Command::Remove | Command::Restart => self.websockets.clear(),
+            // A return to an earlier state must never wait for old workers, so close nothing.
             Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => {
-                usize::MAX
+                self.open_websockets();
             }
-            // The fix for a release that was just rolled back may pass the limit.
-            Command::Install if is_fix => MAX_OLD_WORKER_SETS + 1,
+            // The fix for a release that was just rolled back may exceed the limit by one set.
+            Command::Install if follows_rollback => {
+                self.close_websockets_until_below(MAX_OLD_WORKER_SETS + 1);
+                self.open_websockets();
+            }
             Command::Install
             | Command::ChangeSchema
             | Command::InstallThrowing
@@ -127,12 +132,24 @@ impl User {
             | Command::HarmAndUndo
             | Command::CanaryAndAbort
             | Command::Apply
-            | Command::ApplyFormer => MAX_OLD_WORKER_SETS,
-            _ => return,
-        };
+            | Command::ApplyFormer => {
+                self.close_websockets_until_below(MAX_OLD_WORKER_SETS);
+                self.open_websockets();
+            }
+            // The other commands do not change the release.
+            _ => {}
+        }
+    }
+
+    /// Closes the oldest websockets, until each proxy has fewer than `limit`.
+    fn close_websockets_until_below(&mut self, limit: usize) {
         while self.websockets.len() >= limit {
             self.websockets.remove(0);
         }
+    }
+
+    /// Opens one websocket to every proxy.
+    fn open_websockets(&mut self) {
         self.websockets
             .push(self.gateway.proxies().iter().map(Websocket::open).collect());
     }
@@ -140,40 +157,16 @@ impl User {
     /// Runs kctl for `command`. `before` is the model of the state before it.
     fn execute(&mut self, command: Command, before: &Model) {
         let key = format!("key={}", before.new_key());
-        let has_database = self.gateway.setup.store != Store::DbLess;
         match command {
             Command::Install => self.install(before.new_release(None), &[], SUCCESS),
-            // The new schema would drop the user's value, so kctl rejects the upgrade.
             Command::ChangeSchema if before.chosen_extra().is_some() => {
-                self.install(
-                    before.new_release_with_other_schema(),
-                    &[],
-                    OPERATION_FAILED,
-                );
-                let code = if has_database {
-                    "CONFIG_BREAKS"
-                } else {
-                    "DECLARATIVE_CONFIG_INVALID"
-                };
-                assert!(
-                    self.output.contains(code),
-                    "kctl gives another reason\n{}",
-                    self.output
-                );
+                self.assert_upgrade_is_rejected(before.new_release_with_other_schema())
             }
             Command::ChangeSchema => {
                 self.install(before.new_release_with_other_schema(), &[], SUCCESS)
             }
             Command::InstallThrowing => {
-                let clients = self.start_clients();
-                self.install(
-                    before.new_release_with_extra(Some(Flaw::Throws)),
-                    &[],
-                    OPERATION_FAILED,
-                );
-                if let [first, .., last] = clients.take_errors()[..] {
-                    println!("clients got errors for {:.1?}", last - first);
-                }
+                self.install_throwing(before.new_release_with_extra(Some(Flaw::Throws)))
             }
             Command::InstallBroken => {
                 let unchecked = ["--no-lint", "--preflight", "parse"];
@@ -191,18 +184,7 @@ impl User {
                 self.abort_after_canary(&["install", &source]);
             }
             Command::UndoAndAbort => self.abort_after_canary(&["undo", NAME]),
-            Command::DetachAndAbort => {
-                self.change_plugin(&["remove", NAME, "--step", "detach"], SUCCESS);
-                // An abort that re-creates entities ends as compensated.
-                self.kctl(
-                    &["operation", "abort", NAME],
-                    if has_database {
-                        OPERATION_FAILED
-                    } else {
-                        SUCCESS
-                    },
-                );
-            }
+            Command::DetachAndAbort => self.detach_and_abort(),
             Command::SetKey => self.set_config(Route::Busy, &key),
             Command::SetIdleKey => self.set_config(Route::Idle, &key),
             Command::SetExtra => {
@@ -223,6 +205,41 @@ impl User {
                 self.gateway.restart();
             }
         }
+    }
+
+    /// Tries an upgrade whose schema lacks a field that the user has set, which kctl must reject.
+    fn assert_upgrade_is_rejected(&mut self, release: Release) {
+        self.install(release, &[], OPERATION_FAILED);
+        let code = match self.gateway.setup.store {
+            Store::Postgres | Store::Hybrid => "CONFIG_BREAKS",
+            Store::DbLess => "DECLARATIVE_CONFIG_INVALID",
+        };
+        assert!(
+            self.output.contains(code),
+            "kctl gives another reason\n{}",
+            self.output
+        );
+    }
+
+    /// Installs a throwing release while clients send requests, so that the install fails.
+    fn install_throwing(&mut self, release: Release) {
+        let clients = self.start_clients();
+        self.install(release, &[], OPERATION_FAILED);
+        if let [first, .., last] = clients.take_errors()[..] {
+            println!("clients got errors for {:.1?}", last - first);
+        }
+    }
+
+    /// Runs only the step of a removal that deletes the configurations, and aborts the removal.
+    fn detach_and_abort(&mut self) {
+        self.change_plugin(&["remove", NAME, "--step", "detach"], SUCCESS);
+        let expected_code = match self.gateway.setup.store {
+            // The abort creates the configurations in the database again. The operation then ends
+            // as `Compensated`, which has the exit code of a failure.
+            Store::Postgres | Store::Hybrid => OPERATION_FAILED,
+            Store::DbLess => SUCCESS,
+        };
+        self.kctl(&["operation", "abort", NAME], expected_code);
     }
 
     /// Runs kctl, records its command line and output, and checks its exit code.
@@ -307,7 +324,7 @@ impl User {
             json!({"name": NAME, "config": {"key": key}}),
         );
 
-        // Nothing tells when the last worker has it, except many answers in a row.
+        // Kong does not report when all workers have the change, so require 20 correct rounds.
         until("all workers to have the configuration", || {
             (0..20)
                 .all(|_| checks::find_wrong_answer(&self.gateway, &self.model).is_none())
@@ -337,6 +354,7 @@ impl User {
         self.change_plugin(&["undo", NAME], SUCCESS);
     }
 
+    /// Runs `kctl plugin ARGS` until it pauses after its first wave of nodes, and aborts it.
     fn abort_after_canary(&mut self, args: &[&str]) {
         let args = [args, &["--pause-after", "canary"]].concat();
         match self.gateway.setup.control {

@@ -158,7 +158,11 @@ fn files_are_applied_once_and_restored_when_others_change_kong() {
             .then_some(())
     });
 
-    // A field that is declared secret is masked.
+    assert_secret_field_is_masked(&cluster);
+}
+
+/// A field that is declared secret is masked.
+fn assert_secret_field_is_masked(cluster: &Cluster) {
     assert_contains(
         &cluster.kctl(&["config", "list", "-o", "json"]).stdout,
         "x-zero",
@@ -393,13 +397,15 @@ fn an_upgrade_that_rejects_a_configuration_names_it_and_reloads_nothing() {
     };
     assert_upgrade_is_refused("canary");
 
+    // `--force-config` installs the release anyway.
     let is_installed = |version| cluster.json(&["plugin", "list"])[0]["version"] == version;
     assert!(is_installed("1.0.0"));
     let output = cluster.kctl(&[&install[..], &["--force-config"]].concat());
     assert_eq!(output.code, 0, "{output:?}");
     assert!(is_installed("2.0.0"), "{output:?}");
 
-    // The preflight that passed with `--force-config` does not count again.
+    // After an undo, the same upgrade is rejected again: the agent must not reuse the result of
+    // the check that `--force-config` let pass.
     cluster
         .kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"])
         .ok();

@@ -101,7 +101,8 @@ fn nested_plugins_are_adopted_in_linked_files() {
         );
     }
 
-    // An edit and an undo keep the link, and the user's other file.
+    // After an edit and an undo, each of the three adopted plugins still has the tag `kctl`, and
+    // the limit is 7 again. The symbolic link and the user's draft are intact.
     kctl_ok(
         &cluster,
         "config set rate-limiting hour=8 --consumer acme -y --timeout 30s",
@@ -149,7 +150,8 @@ fn a_change_is_refused_while_a_running_kong_differs_from_its_file() {
     let cluster = start_cluster(&[SHOP_YAML, SHOP_YAML]);
     let nodes = cluster.nodes();
 
-    // Loading the file would lose what was posted. kctl names the difference, but no secret.
+    // Load other configurations through the Admin API. A change by kctl would load the file and
+    // lose them, so kctl refuses. It names the difference, but not the consumer's secret key.
     for (posted_config, expected_text) in [
         (
             SHOP_YAML.replace("first-key", "other-key"),

@@ -1,5 +1,5 @@
-//! Several plugins in one command: either all of their operations begin or none, and each node
-//! reloads once for all.
+//! A *batch* is one command for several plugins. Each plugin gets its own operation. Either all of
+//! these operations begin or none, and each node reloads once for the whole batch.
 
 use std::path::PathBuf;
 
@@ -153,17 +153,24 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
     }
     assert_eq!(cluster.wait_until_ended(&first_id)["phase"], "Succeeded");
 
-    // A repeated request returns the operations of the first one.
+    assert_repeated_batch_starts_nothing(&cluster);
+    assert_unknown_plugin_rejects_removals(&cluster);
+}
+
+/// A repeated request returns the operations of the first one.
+fn assert_repeated_batch_starts_nothing(cluster: &Cluster) {
     let request_id = ["--request-id", "0192f000-0000-7000-8000-000000000001"];
-    install(&cluster, &["beta", "gamma"], &request_id).ok();
-    let operation_count = operations(&cluster).len();
-    install(&cluster, &["beta", "gamma"], &request_id).ok();
-    assert_eq!(operations(&cluster).len(), operation_count);
-    let output = install(&cluster, &["beta", "delta"], &request_id);
+    install(cluster, &["beta", "gamma"], &request_id).ok();
+    let operation_count = operations(cluster).len();
+    install(cluster, &["beta", "gamma"], &request_id).ok();
+    assert_eq!(operations(cluster).len(), operation_count);
+    let output = install(cluster, &["beta", "delta"], &request_id);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(output.stderr.contains("REQUEST_ID_REUSED"), "{output:?}");
+}
 
-    // An unknown plugin rejects a batch of removals.
+/// An unknown plugin rejects a batch of removals.
+fn assert_unknown_plugin_rejects_removals(cluster: &Cluster) {
     let output = cluster.kctl(&[
         "plugin",
         "remove",
@@ -301,8 +308,10 @@ fn a_failed_install_rolls_the_whole_batch_back() {
     );
 }
 
-/// A release that brings the shared module `motto` in its own version, and loads with no other.
-/// Its workers fail on a node whose prefix has a file `NAME-VERSION`.
+/// Writes a release that contains the module `motto`. The module returns the release's version, and
+/// the handler loads only with that value. So plugins that share it must be upgraded together.
+///
+/// The release's workers fail on a node whose prefix has a file `NAME-VERSION`.
 fn write_with_shared_module(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
     let code = format!(
         "assert(require('motto') == '{version}')\n\
@@ -428,6 +437,9 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
 #[test]
 fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
     let cluster = Cluster::start(1, 2);
+
+    // Before a reload, an agent tests plugins in a temporary "scratch" Kong: the preflight. One
+    // preflight covers the whole batch.
     install(&cluster, &["alpha", "beta", "gamma"], &[]).ok();
     for node in cluster.nodes() {
         let log = cluster

@@ -129,6 +129,13 @@ fn a_plugin_can_be_given_as_a_url() {
 
 #[test]
 fn proxy_variables_follow_the_rules_of_curl() {
+    struct Case<'a> {
+        url: &'a str,
+        variables: &'a [(&'a str, &'a str)],
+        /// A part of kctl's error.
+        expected: &'a str,
+    }
+
     // The error shows who answered: the server lacks the file, and the proxy fails every request.
     const DIRECT: &str = "answers 404";
     const PROXIED: &str = "answers 502";
@@ -138,52 +145,71 @@ fn proxy_variables_follow_the_rules_of_curl() {
     let proxy = proxy.as_str();
     let server_by_name = server.replace("127.0.0.1", "localhost");
 
-    for (url, variables, expected) in [
-        (&server, &[("http_proxy", proxy)][..], PROXIED),
-        (
-            &server,
-            &[
+    let cases = [
+        Case {
+            url: &server,
+            variables: &[("http_proxy", proxy)],
+            expected: PROXIED,
+        },
+        // An empty variable counts as unset, and a proxy needs no scheme.
+        Case {
+            url: &server,
+            variables: &[
                 ("http_proxy", ""),
                 ("ALL_PROXY", proxy.trim_start_matches("http://")),
             ],
-            PROXIED,
-        ),
-        (
-            &server,
-            &[("HTTP_PROXY", proxy), ("https_proxy", proxy)],
-            DIRECT,
-        ),
-        (&server, &[("http_proxy", proxy), ("no_proxy", "*")], DIRECT),
-        (
-            &server,
-            &[("http_proxy", proxy), ("NO_PROXY", "repo.lan, 127.0.0.0/8")],
-            DIRECT,
-        ),
-        (
-            &server,
-            &[
+            expected: PROXIED,
+        },
+        // `HTTP_PROXY` in upper case is ignored, and `https_proxy` is only for HTTPS.
+        Case {
+            url: &server,
+            variables: &[("HTTP_PROXY", proxy), ("https_proxy", proxy)],
+            expected: DIRECT,
+        },
+        Case {
+            url: &server,
+            variables: &[("http_proxy", proxy), ("no_proxy", "*")],
+            expected: DIRECT,
+        },
+        Case {
+            url: &server,
+            variables: &[("http_proxy", proxy), ("NO_PROXY", "repo.lan, 127.0.0.0/8")],
+            expected: DIRECT,
+        },
+        // `no_proxy` takes precedence over `NO_PROXY`.
+        Case {
+            url: &server,
+            variables: &[
                 ("http_proxy", proxy),
                 ("no_proxy", "10.0.0.0/8"),
                 ("NO_PROXY", "*"),
             ],
-            PROXIED,
-        ),
-        (
-            &server_by_name,
-            &[("http_proxy", proxy), ("no_proxy", "repo.lan .LocalHost")],
-            DIRECT,
-        ),
-        (
-            &server_by_name,
-            &[("http_proxy", proxy), ("no_proxy", "host,127.0.0.1")],
-            PROXIED,
-        ),
-        (
-            &server,
-            &[("http_proxy", "me:secret@localhost:port")],
-            "http_proxy is not the address",
-        ),
-    ] {
+            expected: PROXIED,
+        },
+        // Host names match in any case, and with a leading dot.
+        Case {
+            url: &server_by_name,
+            variables: &[("http_proxy", proxy), ("no_proxy", "repo.lan .LocalHost")],
+            expected: DIRECT,
+        },
+        // Neither a part of the name nor the address behind it matches.
+        Case {
+            url: &server_by_name,
+            variables: &[("http_proxy", proxy), ("no_proxy", "host,127.0.0.1")],
+            expected: PROXIED,
+        },
+        Case {
+            url: &server,
+            variables: &[("http_proxy", "me:secret@localhost:port")],
+            expected: "http_proxy is not the address",
+        },
+    ];
+    for Case {
+        url,
+        variables,
+        expected,
+    } in cases
+    {
         let mut lint = command(
             temp.path(),
             &["plugin", "lint", &format!("{url}/absent.rock")],

@@ -221,12 +221,17 @@ fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
         "redirect",
         "return { PRIORITY = 7001, VERSION = '1.0.0' }",
     );
-    for (kong, code) in [("3.4", 0), ("2.8", 0), ("3.9", 1)] {
+    for (kong, is_bundled) in [("3.4", false), ("2.8", false), ("3.9", true)] {
+        let code = if is_bundled {
+            exit_code::ERROR
+        } else {
+            exit_code::SUCCESS
+        };
         let output = lint(&root, &["--kong", kong]);
         assert_eq!(output.code, code, "{kong}: {output:?}");
         assert_eq!(
             output.stdout.contains("PLUGIN_BUNDLED"),
-            code == 1,
+            is_bundled,
             "{kong}: {output:?}"
         );
 
@@ -268,37 +273,62 @@ fn the_sample_of_kctl_dev_has_no_warnings() {
 /// within the time limit.
 #[test]
 fn a_plugin_cannot_hang_or_crash_the_linter() {
+    struct Case<'a> {
+        name: &'a str,
+        handler: &'a str,
+        /// The beginning of the rule's name in the first finding.
+        code: &'a str,
+    }
+
     let temp = tempfile::tempdir().unwrap();
-    for (name, handler, code) in [
-        ("loop", "while true do end", "LOAD_ENDLESS"),
-        (
-            "caught",
-            "while true do pcall(function() while true do end end) end",
-            "LOAD_ENDLESS",
-        ),
-        (
-            "pattern",
-            "local s = ('a'):rep(40) s:find(('a*'):rep(40) .. 'b')",
-            "LOAD_ENDLESS",
-        ),
-        (
-            "memory",
-            "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1024) .. i end",
-            "LOAD_",
-        ),
-        ("text", "local s = ('x'):rep(1e9)", "LOAD_"),
-        (
-            "recursion",
-            "local function f() return 1 + f() end f()",
-            "LOAD_ERROR",
-        ),
-        ("exit", "os.exit(0)", "OS_EXIT"),
-        (
-            "nested",
-            &format!("return {}1{}", "(".repeat(20_000), ")".repeat(20_000)),
-            "SYNTAX_ERROR",
-        ),
-    ] {
+    let cases = [
+        Case {
+            name: "loop",
+            handler: "while true do end",
+            code: "LOAD_ENDLESS",
+        },
+        Case {
+            name: "caught",
+            handler: "while true do pcall(function() while true do end end) end",
+            code: "LOAD_ENDLESS",
+        },
+        Case {
+            name: "pattern",
+            handler: "local s = ('a'):rep(40) s:find(('a*'):rep(40) .. 'b')",
+            code: "LOAD_ENDLESS",
+        },
+        Case {
+            name: "memory",
+            handler: "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1024) .. i end",
+            code: "LOAD_",
+        },
+        Case {
+            name: "text",
+            handler: "local s = ('x'):rep(1e9)",
+            code: "LOAD_",
+        },
+        Case {
+            name: "recursion",
+            handler: "local function f() return 1 + f() end f()",
+            code: "LOAD_ERROR",
+        },
+        Case {
+            name: "exit",
+            handler: "os.exit(0)",
+            code: "OS_EXIT",
+        },
+        Case {
+            name: "nested",
+            handler: &format!("return {}1{}", "(".repeat(20_000), ")".repeat(20_000)),
+            code: "SYNTAX_ERROR",
+        },
+    ];
+    for Case {
+        name,
+        handler,
+        code,
+    } in cases
+    {
         let path = write_plugin(temp.path(), name, handler);
         let output = lint(&path, &["-o", "json"]);
         let report = &json(&output)[0];
@@ -316,7 +346,7 @@ fn a_plugin_cannot_hang_or_crash_the_linter() {
     }
 }
 
-/// The sandbox loads the plugin's own modules. Copies of Kong's modules are ignored, and missing
+/// The linter loads the plugin's own modules. Copies of Kong's modules are ignored, and missing
 /// modules are listed as needs.
 #[test]
 fn modules_beside_a_plugin_cause_no_errors() {
@@ -386,45 +416,62 @@ fn an_invalid_rockspec_does_not_hide_errors_of_the_plugin() {
 
 #[test]
 fn rockspecs_run_without_side_effects() {
+    struct Case<'a> {
+        case: &'a str,
+        /// The rockspec's text after `head`.
+        source: String,
+        /// The rule that rejects the rockspec; `None` if it is valid.
+        code: Option<&'a str>,
+    }
+
     let temp = tempfile::tempdir().unwrap();
     let head = "package = 'kong-plugin-probe'\nversion = '1.0.0-1'\nsource = { url = 'git://x' }\n";
     let good = "local n = 'probe'\n\
         build = { modules = { ['kong.plugins.' .. n .. '.handler'] = ('src/%s.lua'):format('h'), \
         ['kong.plugins.probe.schema'] = 'src/s.lua' } }";
-    for (case, source, code) in [
-        ("computed", good.to_owned(), None),
-        (
-            "endless",
-            "while true do end".into(),
-            Some("ROCKSPEC_ENDLESS"),
-        ),
-        (
-            "pattern",
-            "local s = ('a'):rep(40) s:find(('a*'):rep(40) .. 'b')".into(),
-            Some("ROCKSPEC_ENDLESS"),
-        ),
-        (
-            "bomb",
-            "build = { x = ('x'):rep(1e9) }".into(),
-            Some("ROCKSPEC_ENDLESS"),
-        ),
-        (
-            "command",
-            "os.execute('touch /tmp/kctl-was-here')".into(),
-            Some("ROCKSPEC_INVALID"),
-        ),
-        (
-            "file",
-            "build = { x = io.open('/etc/passwd') }".into(),
-            Some("ROCKSPEC_INVALID"),
-        ),
-        ("bytecode", "\u{1b}LJ".into(), Some("ROCKSPEC_INVALID")),
-        (
-            "unknown field",
-            format!("{good}\nnonsense = 1"),
-            Some("ROCKSPEC_INVALID"),
-        ),
-    ] {
+    let cases = [
+        Case {
+            case: "computed",
+            source: good.to_owned(),
+            code: None,
+        },
+        Case {
+            case: "endless",
+            source: "while true do end".into(),
+            code: Some("ROCKSPEC_ENDLESS"),
+        },
+        Case {
+            case: "pattern",
+            source: "local s = ('a'):rep(40) s:find(('a*'):rep(40) .. 'b')".into(),
+            code: Some("ROCKSPEC_ENDLESS"),
+        },
+        Case {
+            case: "bomb",
+            source: "build = { x = ('x'):rep(1e9) }".into(),
+            code: Some("ROCKSPEC_ENDLESS"),
+        },
+        Case {
+            case: "command",
+            source: "os.execute('touch /tmp/kctl-was-here')".into(),
+            code: Some("ROCKSPEC_INVALID"),
+        },
+        Case {
+            case: "file",
+            source: "build = { x = io.open('/etc/passwd') }".into(),
+            code: Some("ROCKSPEC_INVALID"),
+        },
+        Case {
+            case: "bytecode",
+            source: "\u{1b}LJ".into(),
+            code: Some("ROCKSPEC_INVALID"),
+        },
+        Case {
+            case: "unknown field",
+            source: format!("{good}\nnonsense = 1"),
+            code: Some("ROCKSPEC_INVALID"),
+        },
+    ];
+    for Case { case, source, code } in cases {
         let root = temp.path().join(case);
         std::fs::create_dir_all(root.join("src")).unwrap();
         std::fs::write(

@@ -107,80 +107,10 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
         );
     }
 
-    // kctl remembers the method and shows it.
-    for (name, method, place) in [
-        ("native", "store", ""),
-        ("rocky", "luarocks", ""),
-        ("shared", "luarocks", path_str(&tree)),
-        ("manual", "path", path_str(&by_hand)),
-    ] {
-        let details = cluster.json(&["plugin", "get", name]);
-        assert_eq!(details["method"].as_str(), Some(method), "{name}");
-        assert_eq!(details["place"].as_str(), Some(place), "{name}");
-
-        for node in cluster.nodes() {
-            let details = cluster.json(&["node", "get", node["id"].as_str().unwrap()]);
-            let plugin = details["plugins"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .find(|p| p["name"] == name)
-                .unwrap();
-            assert_eq!(plugin["method"].as_str(), Some(method), "{name}");
-            assert_eq!(plugin["place"].as_str(), Some(place), "{name}");
-        }
-    }
-
-    // Kong loads each plugin from the place of its method.
-    let canonical = |path: &Path| fs::canonicalize(path).unwrap();
-    for node in cluster.nodes() {
-        let agent_dir = canonical(Path::new(node["lua_dir"].as_str().unwrap()));
-        assert!(loaded_from(&node, "native").starts_with(agent_dir.join("store")));
-        let rocky = loaded_from(&node, "rocky");
-        assert!(rocky.starts_with(agent_dir.join("luarocks")));
-        assert!(rocky.ends_with("share/lua/5.1/kong/plugins/rocky"));
-        assert!(loaded_from(&node, "shared").starts_with(canonical(&tree)));
-        assert!(loaded_from(&node, "manual").starts_with(canonical(&by_hand)));
-    }
-    assert!(luarocks(&tree, &["list", "--porcelain"]).contains("kong-plugin-shared\t1.0.0-1"));
-
-    // An upgrade keeps the method.
-    for name in ["rocky", "shared"] {
-        let output = cluster.install(&plugins::working(root, name, "1.1.0"));
-        assert_eq!(output.code, 0, "{name}: {output:?}");
-        assert_eq!(
-            cluster.loaded_versions(name),
-            vec![Some("1.1.0".to_owned()); 2],
-            "{name}"
-        );
-        assert_eq!(cluster.json(&["plugin", "get", name])["method"], "luarocks");
-    }
-
-    let rock_list = luarocks(&tree, &["list", "--porcelain"]);
-    assert!(rock_list.contains("\t1.1.0-1"), "{rock_list}");
-    assert!(!rock_list.contains("\t1.0.0-1"), "{rock_list}");
-
-    // A release can change its method; nothing is left of the former placement.
-    install(
-        &cluster,
-        &plugins::working(root, "rocky", "1.1.0"),
-        &["--method", "store"],
-    )
-    .ok();
-    for node in cluster.nodes() {
-        let former_dir = Path::new(node["lua_dir"].as_str().unwrap()).join("luarocks/rocky");
-        until(
-            "the former placement to be deleted after its last workers",
-            || (!former_dir.exists()).then_some(()),
-        );
-    }
-
-    let output = install(
-        &cluster,
-        &plugins::working(root, "rocky", "1.1.0"),
-        &["--method", "store"],
-    );
-    assert!(output.stdout.contains("nothing to do"), "{output:?}");
+    assert_methods_are_shown(&cluster, &tree, &by_hand);
+    assert_plugins_load_from_their_places(&cluster, &tree, &by_hand);
+    assert_upgrade_keeps_method(&cluster, &tree);
+    assert_method_can_change(&cluster);
 
     // A removal deletes the files that kctl placed, and no others.
     for (name, _) in &methods {
@@ -210,6 +140,91 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
         purge["summary"].as_str().unwrap().contains("left in place"),
         "{purge}"
     );
+}
+
+/// kctl shows each plugin's method, and as its `place` the directory from its flag, if any.
+fn assert_methods_are_shown(cluster: &Cluster, tree: &Path, by_hand: &Path) {
+    for (name, method, place) in [
+        ("native", "store", ""),
+        ("rocky", "luarocks", ""),
+        ("shared", "luarocks", path_str(tree)),
+        ("manual", "path", path_str(by_hand)),
+    ] {
+        let details = cluster.json(&["plugin", "get", name]);
+        assert_eq!(details["method"].as_str(), Some(method), "{name}");
+        assert_eq!(details["place"].as_str(), Some(place), "{name}");
+
+        for node in cluster.nodes() {
+            let details = cluster.json(&["node", "get", node["id"].as_str().unwrap()]);
+            let plugin = details["plugins"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|p| p["name"] == name)
+                .unwrap();
+            assert_eq!(plugin["method"].as_str(), Some(method), "{name}");
+            assert_eq!(plugin["place"].as_str(), Some(place), "{name}");
+        }
+    }
+}
+
+/// Kong loads each plugin from the place of its method.
+fn assert_plugins_load_from_their_places(cluster: &Cluster, tree: &Path, by_hand: &Path) {
+    let canonical = |path: &Path| fs::canonicalize(path).unwrap();
+    for node in cluster.nodes() {
+        let agent_dir = canonical(Path::new(node["lua_dir"].as_str().unwrap()));
+        assert!(loaded_from(&node, "native").starts_with(agent_dir.join("store")));
+        let rocky = loaded_from(&node, "rocky");
+        assert!(rocky.starts_with(agent_dir.join("luarocks")));
+        assert!(rocky.ends_with("share/lua/5.1/kong/plugins/rocky"));
+        assert!(loaded_from(&node, "shared").starts_with(canonical(tree)));
+        assert!(loaded_from(&node, "manual").starts_with(canonical(by_hand)));
+    }
+    assert!(luarocks(tree, &["list", "--porcelain"]).contains("kong-plugin-shared\t1.0.0-1"));
+}
+
+/// An upgrade keeps the method.
+fn assert_upgrade_keeps_method(cluster: &Cluster, tree: &Path) {
+    let root = cluster.temp();
+    for name in ["rocky", "shared"] {
+        let output = cluster.install(&plugins::working(root, name, "1.1.0"));
+        assert_eq!(output.code, 0, "{name}: {output:?}");
+        assert_eq!(
+            cluster.loaded_versions(name),
+            vec![Some("1.1.0".to_owned()); 2],
+            "{name}"
+        );
+        assert_eq!(cluster.json(&["plugin", "get", name])["method"], "luarocks");
+    }
+
+    let rock_list = luarocks(tree, &["list", "--porcelain"]);
+    assert!(rock_list.contains("\t1.1.0-1"), "{rock_list}");
+    assert!(!rock_list.contains("\t1.0.0-1"), "{rock_list}");
+}
+
+/// An installed release can move to another method. The files of the former method are deleted.
+fn assert_method_can_change(cluster: &Cluster) {
+    let root = cluster.temp();
+    install(
+        cluster,
+        &plugins::working(root, "rocky", "1.1.0"),
+        &["--method", "store"],
+    )
+    .ok();
+    for node in cluster.nodes() {
+        let former_dir = Path::new(node["lua_dir"].as_str().unwrap()).join("luarocks/rocky");
+        until(
+            "the former placement to be deleted after its last workers",
+            || (!former_dir.exists()).then_some(()),
+        );
+    }
+
+    let output = install(
+        cluster,
+        &plugins::working(root, "rocky", "1.1.0"),
+        &["--method", "store"],
+    );
+    assert!(output.stdout.contains("nothing to do"), "{output:?}");
 }
 
 #[test]
@@ -282,6 +297,8 @@ fn a_mounted_config_map_is_used_in_place() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
     let mount = root.join("mount/kong/plugins/mounted");
+
+    // As in Kubernetes, each file links to `..data/FILE`, and `..data` to the current version.
     let publish = |version: &str| {
         let sources = plugins::working(root, "mounted", version);
         copy_dir(

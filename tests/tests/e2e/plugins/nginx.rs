@@ -99,23 +99,50 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     assert!(text.contains(SETTING), "{text}");
     assert!(text.contains("set by kctl"), "{text}");
 
-    // Another plugin with the same need shares the line. A plugin with a conflicting need changes
-    // nothing.
+    install_plugins_with_same_dictionary(&cluster, root);
+    assert_deleted_line_is_restored(&nodes);
+
+    // An upgrade inherits `--set-nginx` from the installed release.
+    let newer = plugins::with_shared_dict(root, "needy", "1.1.0", "my_cache", Some(DECLARATION));
+    install(&cluster, &newer, &[]).ok();
+    assert_eq!(
+        cluster.loaded_versions("needy"),
+        vec![Some("1.1.0".to_owned()); 2]
+    );
+
+    assert_failed_upgrade_leaves_no_setting(&cluster, root);
+
+    // The line is deleted with the last plugin that needs it. The user's line never changed.
+    cluster.remove("also").ok();
+    assert_eq!(
+        shared_dict_lines(&nodes[1]),
+        [format!("{SETTING} # added by kctl")]
+    );
+    cluster.remove("needy").ok();
+    assert_eq!(conf(&nodes[0]), user_conf);
+    assert_eq!(conf(&nodes[1]), before[1]);
+}
+
+/// Another plugin with the same need shares the line. A plugin with a conflicting need changes
+/// nothing.
+fn install_plugins_with_same_dictionary(cluster: &Cluster, root: &Path) {
     let second_plugin =
         plugins::with_shared_dict(root, "also", "1.0.0", "my_cache", Some(DECLARATION));
-    install(&cluster, &second_plugin, &["--set-nginx"]).ok();
-    let confs_before = confs(&cluster);
+    install(cluster, &second_plugin, &["--set-nginx"]).ok();
+    let confs_before = confs(cluster);
     let clash = DECLARATION.replace("10m", "20m");
     let clash = plugins::with_shared_dict(root, "clash", "1.0.0", "my_cache", Some(&clash));
-    let output = install(&cluster, &clash, &["--set-nginx"]);
+    let output = install(cluster, &clash, &["--set-nginx"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
         format!("{}{}", output.stdout, output.stderr).contains("NGINX_CONFLICT"),
         "{output:?}"
     );
-    assert_eq!(confs(&cluster), confs_before);
+    assert_eq!(confs(cluster), confs_before);
+}
 
-    // The agent restores a line that a person deleted, like the name in `plugins`.
+/// The agent restores a line that a person deleted, here on the second node.
+fn assert_deleted_line_is_restored(nodes: &[Value]) {
     let complete_conf = conf(&nodes[1]);
     let edited_conf: String = complete_conf
         .lines()
@@ -126,23 +153,17 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     until("the agent to restore kong.conf", || {
         (conf(&nodes[1]).contains(SETTING)).then_some(())
     });
+}
 
-    // An upgrade keeps the flag.
-    let newer = plugins::with_shared_dict(root, "needy", "1.1.0", "my_cache", Some(DECLARATION));
-    install(&cluster, &newer, &[]).ok();
-    assert_eq!(
-        cluster.loaded_versions("needy"),
-        vec![Some("1.1.0".to_owned()); 2]
-    );
-
-    // A failed upgrade is rolled back together with its settings.
+/// A failed upgrade is rolled back together with its settings.
+fn assert_failed_upgrade_leaves_no_setting(cluster: &Cluster, root: &Path) {
     let declaration = format!("{DECLARATION}nginx_http_etag = \"off\"\n");
     let broken = plugins::broken_init_worker(root, "needy", "1.2.0");
     fs::write(broken.join("kong/plugins/needy/kctl.toml"), declaration).unwrap();
-    let output = install(&cluster, &broken, &["--no-lint"]);
+    let output = install(cluster, &broken, &["--no-lint"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        confs(&cluster)
+        confs(cluster)
             .iter()
             .all(|c| !c.contains("nginx_http_etag"))
     );
@@ -150,16 +171,6 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
         cluster.loaded_versions("needy"),
         vec![Some("1.1.0".to_owned()); 2]
     );
-
-    // The line goes with the last plugin that needs it. The user's line never changed.
-    cluster.remove("also").ok();
-    assert_eq!(
-        shared_dict_lines(&nodes[1]),
-        [format!("{SETTING} # added by kctl")]
-    );
-    cluster.remove("needy").ok();
-    assert_eq!(conf(&nodes[0]), user_conf);
-    assert_eq!(conf(&nodes[1]), before[1]);
 }
 
 #[test]

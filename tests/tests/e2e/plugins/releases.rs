@@ -154,13 +154,14 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
         .ok();
     run("plugin promote x plain --from default --group prod --dry-run").ok();
 
-    // The target group needs a signature, which can be made from the pulled release. The nginx
-    // settings and `--allow-shadow` are promoted with the release.
+    // Require signatures in the target group, which rejects the unsigned release.
     run("group set prod --signed-by kctl.pub").ok();
     run("plugin promote x --from default --all-nodes").fails_with("both the source and the target");
     run(PROMOTE).fails_with("SIGNATURE_MISSING");
     assert_contains(&run("plugin pull x --file x.rock").ok(), "--allow-shadow");
 
+    // Sign the pulled release. A dry run does not store the signature. The real promotion carries
+    // the nginx setting and `--allow-shadow` along.
     run("plugin sign x.rock --key kctl.key --allow-shadow").ok();
     run(&format!("{PROMOTE} --signature x.rock.minisig --dry-run")).ok();
     run(PROMOTE).fails_with("SIGNATURE_MISSING");

@@ -108,16 +108,24 @@ impl Home {
 
 /// The plugin `guard`, which needs `middle`, which needs `bottom`.
 fn guard_with_libraries() -> Vec<TestRock> {
-    vec![
-        TestRock::plugin(
-            "guard",
-            "1.0.0-1",
-            &["lua >= 5.1", "middle ~> 2"],
-            Some("middle"),
-        ),
-        TestRock::library("middle", "2.1-1", &["bottom"]),
-        TestRock::library("bottom", "0.3-1", &[]),
-    ]
+    vec![guard_plugin(), middle_library(), bottom_library()]
+}
+
+fn guard_plugin() -> TestRock {
+    TestRock::plugin(
+        "guard",
+        "1.0.0-1",
+        &["lua >= 5.1", "middle ~> 2"],
+        Some("middle"),
+    )
+}
+
+fn middle_library() -> TestRock {
+    TestRock::library("middle", "2.1-1", &["bottom"])
+}
+
+fn bottom_library() -> TestRock {
+    TestRock::library("bottom", "0.3-1", &[])
 }
 
 /// What [`Home::packed_versions`] returns for [`guard_with_libraries`].

@@ -23,33 +23,40 @@ use serde_json::Value;
 
 use super::{KEEPER, NEWEST_KONG, files, start_guarded_cluster, wait_for_single_server};
 
+/// Makes [`Unit::run`] run its command directly.
+const NO_WRAPPER: &str = "";
+
 /// A simulated systemd unit: a new control group in each hierarchy (v1 and v2) that systemd uses.
-struct Unit(Vec<PathBuf>);
+struct Unit {
+    groups: Vec<PathBuf>,
+}
 
 impl Unit {
+    /// Returns `None`, and marks the test as skipped, if no control group can be created.
     fn create() -> Option<Self> {
         let name = format!("kctl-test-{}", uuid::Uuid::now_v7());
-        let mounts = Process::myself().unwrap().mountinfo().unwrap().into_iter();
-        let hierarchies = mounts.filter(|mount| {
-            mount.fs_type == "cgroup2"
-                || mount.super_options.get("name") == Some(&Some("systemd".into()))
-        });
-        let groups = hierarchies.map(|mount| mount.mount_point.join(&name));
-        let unit = Self(
-            groups
-                .filter(|group| fs::create_dir(group).is_ok())
-                .collect(),
-        );
-        if unit.0.is_empty() {
+        let mut groups = Vec::new();
+        for mount in Process::myself().unwrap().mountinfo().unwrap() {
+            let is_v2 = mount.fs_type == "cgroup2";
+            let is_systemd_v1 = mount.super_options.get("name") == Some(&Some("systemd".into()));
+            if !is_v2 && !is_systemd_v1 {
+                continue;
+            }
+            let group = mount.mount_point.join(&name);
+            if fs::create_dir(&group).is_ok() {
+                groups.push(group);
+            }
+        }
+        if groups.is_empty() {
             skip("this user cannot create control groups");
             return None;
         }
-        Some(unit)
+        Some(Self { groups })
     }
 
     /// The files that list the unit's processes. Writing a pid there moves the process in.
     fn procs_files(&self) -> impl Iterator<Item = PathBuf> {
-        self.0.iter().map(|group| group.join("cgroup.procs"))
+        self.groups.iter().map(|group| group.join("cgroup.procs"))
     }
 
     fn add(&self, pid: &Value) {
@@ -67,8 +74,9 @@ impl Unit {
     }
 
     /// Runs a command in the unit. `wrapper` is a command to run it under, such as `unshare`, or
-    /// empty.
+    /// [`NO_WRAPPER`].
     fn run(&self, wrapper: &str, command: &Command) -> KctlOutput {
+        // A shell moves itself into the unit, and then replaces itself with the command.
         let enter: String = self
             .procs_files()
             .map(|procs_file| format!("echo $$ > {}; ", procs_file.display()))
@@ -92,8 +100,11 @@ impl Unit {
             "-p",
             str_field(node, "prefix"),
         ];
-        self.run("", Command::new(str_field(node, "kong")).args(start))
-            .ok();
+        self.run(
+            NO_WRAPPER,
+            Command::new(str_field(node, "kong")).args(start),
+        )
+        .ok();
     }
 
     /// Kills all processes of the unit, as systemd would.
@@ -109,13 +120,13 @@ impl Unit {
 impl Drop for Unit {
     fn drop(&mut self) {
         self.stop();
-        for group in &self.0 {
+        for group in &self.groups {
             until("the group to go", || fs::remove_dir(group).ok());
         }
     }
 }
 
-/// A Kong in a unit, and a login beside it.
+/// A Kong in a unit, and a second unit for the login session in which a user runs kctl.
 struct Machine {
     kong: LocalKong,
     kong_unit: Unit,
@@ -157,7 +168,7 @@ impl Machine {
     }
 
     #[track_caller]
-    fn assert_outlives_login(&self) {
+    fn log_out_and_assert_server_runs(&self) {
         self.login.stop();
         assert_eq!(probe_statuses(&self.kong.node), EXPECTED_STATUSES);
         assert!(!processes(self.kong.directory(), KEEPER).is_empty());
@@ -169,8 +180,8 @@ fn the_server_outlives_the_login_of_a_local_command() {
     let Some(machine) = Machine::start() else {
         return;
     };
-    machine.install_and_guard("");
-    machine.assert_outlives_login();
+    machine.install_and_guard(NO_WRAPPER);
+    machine.log_out_and_assert_server_runs();
 
     // While Kong is down, a command such as `kong migrations` asks the keeper for the plugin's
     // schema. That happens in the login, and must not tie the server to it.
@@ -182,10 +193,10 @@ fn the_server_outlives_the_login_of_a_local_command() {
         .unwrap();
     machine
         .login
-        .run("", Command::new(keeper).arg("query"))
+        .run(NO_WRAPPER, Command::new(keeper).arg("query"))
         .ok();
     machine.kong_unit.start_kong(&machine.kong.node);
-    machine.assert_outlives_login();
+    machine.log_out_and_assert_server_runs();
 }
 
 #[test]
@@ -204,9 +215,9 @@ fn a_caller_that_may_not_move_the_server_lets_kong_start_it_or_warns() {
     fs::write(&script, format!("{mounts}exec \"$@\"\n")).unwrap();
     let restricted = format!("unshare --mount sh -e {}", script.display());
     machine.install_and_guard(&restricted);
-    machine.assert_outlives_login();
+    machine.log_out_and_assert_server_runs();
 
-    // If the server is in the login's group all the same, `status` warns.
+    // Move the server into the login's group. `status` then warns that it may end.
     machine
         .login
         .add(&processes(machine.kong.directory(), NAME)[0].into());
@@ -223,7 +234,7 @@ fn a_caller_that_may_not_move_the_server_lets_kong_start_it_or_warns() {
         &restricted,
         &plugins::working(machine.kong.temp(), "hello", "1.0.0"),
     );
-    machine.assert_outlives_login();
+    machine.log_out_and_assert_server_runs();
 }
 
 #[test]

@@ -13,12 +13,15 @@ use kctl_tests::go::{
 use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field};
 use kctl_tests::process::{kill, wait_for_exit};
 use kctl_tests::until;
+use serde_json::Value;
 
 use super::{
     KEEPER, NEWEST_KONG, ServerPids, conf, files, install, lua_dir, start_guarded_cluster,
     wait_for_single_server,
 };
 use crate::fixtures::output::wait_for_status;
+
+const MIB: u64 = 1 << 20;
 
 #[test]
 fn a_release_that_cannot_start_fails_before_any_reload() {
@@ -187,19 +190,11 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
     });
     assert_eq!(cluster.sighup_count(node), reloads);
 
-    // A log of 5 MiB is rotated, and 1 MiB of it is kept.
-    let log = files(lua_dir(node))
-        .into_iter()
-        .find(|file| file.ends_with("output.log"))
-        .unwrap();
-    fs::write(&log, vec![b'x'; 5 << 20]).unwrap();
-    let size = |file| fs::metadata(file).map_or(0, |file| file.len());
-    until("a short log", || {
-        (size(log.clone()) < 1 << 20 && size(log.with_extension("log.1")) == 1 << 20).then_some(())
-    });
+    assert_log_is_rotated(node);
 
-    // The server survives the loss of the links to its release below `gen`. The empty `gen/0` is a
-    // marker: once the agent has deleted it, a cleanup has run.
+    // Each directory `gen/N` has links to the releases that Kong loads. Delete all these links; the
+    // agent's cleanup must still keep the running server. To see that a cleanup has run, create the
+    // unused directory `gen/0` and wait until it is gone.
     let pids = wait_for_single_server(node);
     for link in &files(&lua_dir(node).join("gen")) {
         fs::remove_file(link).unwrap();
@@ -219,4 +214,17 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
         (wait_for_single_server(node).server != pids.server).then_some(())
     });
     wait_until_guarded(&nodes);
+}
+
+/// A log of 5 MiB is rotated, and 1 MiB of it is kept.
+fn assert_log_is_rotated(node: &Value) {
+    let log = files(lua_dir(node))
+        .into_iter()
+        .find(|file| file.ends_with("output.log"))
+        .unwrap();
+    fs::write(&log, vec![b'x'; 5 << 20]).unwrap();
+    let size = |file| fs::metadata(file).map_or(0, |file| file.len());
+    until("a short log", || {
+        (size(log.clone()) < MIB && size(log.with_extension("log.1")) == MIB).then_some(())
+    });
 }

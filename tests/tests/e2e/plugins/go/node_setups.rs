@@ -79,8 +79,8 @@ fn replace_takes_over_a_server_that_kong_ran() {
     let nodes = cluster.nodes();
     let node = &nodes[0];
 
-    // Kong ends its own server with the first worker, so a second one could lose it in the middle
-    // of a request.
+    // A server that Kong started ends together with Kong's first worker. With two workers, the
+    // other one could lose the server in the middle of a request.
     let one_worker = ("nginx_main_worker_processes", "1");
     restart_with_settings(
         node,
@@ -105,7 +105,7 @@ fn replace_takes_over_a_server_that_kong_ran() {
     assert_eq!(affected_nodes, [].into());
     assert_eq!(cluster.loaded_version(node, NAME), Some("1.0.0".into()));
 
-    // kctl's server gets the variable that Kong gave to its own.
+    // The new server gets the environment variable that Kong passed to the former one.
     assert!(read_environment(wait_for_single_server(node).server).contains("AUTH_REALM=inner"));
     until("the former server to end", || {
         processes(cluster.temp().join("go-0.9.0-"), NAME)
@@ -113,6 +113,7 @@ fn replace_takes_over_a_server_that_kong_ran() {
             .then_some(())
     });
 
+    // A removal also deletes the settings that were written by hand. The order of lines may differ.
     cluster.remove(NAME).ok();
     let line_set =
         |conf: &str| std::collections::BTreeSet::from_iter(conf.lines().map(str::to_owned));
@@ -200,7 +201,7 @@ fn a_pod_runs_the_plugin_from_its_first_request_also_with_fallback_files() {
 
     // Clients notice no upgrade, and the server ends with its container.
     let affected_nodes = wrong_statuses_during(std::slice::from_ref(&pod.node), || {
-        drop(install(&cluster, "1.1.0", Mode::Good).ok())
+        install(&cluster, "1.1.0", Mode::Good).ok();
     });
     assert_eq!(affected_nodes, [].into());
     container.stop("QUIT");

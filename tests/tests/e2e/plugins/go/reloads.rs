@@ -1,5 +1,5 @@
-//! The workers of each reload get their own server of a plugin in Go, which ends after the last of
-//! them (I23).
+//! A plugin in Go runs in a server process beside Kong. kctl starts a new server for the nginx
+//! workers of each reload, and ends it when the last of those workers has exited.
 //!
 //! Kong refers to a plugin's configurations by number, and a reload can change the numbers. On a
 //! shared server, old workers would overwrite the configurations of new ones.
@@ -45,7 +45,8 @@ impl SlowRequest {
     }
 
     fn without_key(node: &Value) -> Self {
-        // An old worker of Kong 3.4 exits in the middle of the first request that it ever gets.
+        // Send complete requests first. On Kong 3.4, a worker that has never served a request
+        // would exit in the middle of this one after the reload.
         wait_until_guarded(std::slice::from_ref(node));
         Self::begin(node, "r", "wrong")
     }
@@ -95,7 +96,7 @@ fn start_guarded_local_kong() -> Option<LocalKong> {
     Some(kong)
 }
 
-/// Makes the doctor reload Kong, after it has removed a missing plugin from kong.conf.
+/// Lists a missing plugin in kong.conf, so that `doctor --fix` removes it and reloads Kong.
 fn fix_with_doctor(cluster: &Cluster, node: &Value) {
     fs::write(
         str_field(node, "conf"),
@@ -147,7 +148,7 @@ fn every_kind_of_reload_gets_its_own_server() {
     });
     assert_replaces_server(&|| fix_with_doctor(&cluster, node));
 
-    // The former release returns while its former workers still run.
+    // An upgrade and its undo. Release 1.0.0 gets a new server although its old one still runs.
     assert_replaces_server(&|| {
         install(&cluster, "1.1.0", Mode::Good).ok();
         cluster
@@ -187,7 +188,7 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
         (Value::from(server), pending)
     });
 
-    // End the requests out of order. Each server exits only after its own.
+    // End the requests out of order. Each server runs until its own worker's request has ended.
     for (server, pending) in [middle, oldest, newest] {
         assert_eq!(state(&server), State::Running);
         assert_eq!(pending.finish(), 401);
@@ -221,8 +222,8 @@ fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
     install_hello("1.0.0").ok();
     install_hello("2.0.0").ok();
 
-    // The first variable ends a program in Go at its start, and the second ends the stand-in's
-    // server.
+    // Make every new server exit at its start. The first variable does that to a real program in
+    // Go, and the second to the imitation that runs with a simulated Kong.
     let fatal_variables =
         "[kong.server_env.my-auth]\nGOMEMLIMIT = 'bad'\nLD_TRACE_LOADED_OBJECTS = '1'\n";
     let config = kong.directory().join("local.toml");
@@ -297,7 +298,8 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
         add_route(route, index + 1);
     }
 
-    // The old worker does not learn of the next route, which shifts the numbers of the new one.
+    // Keep the old worker from noticing changes. Then add a configuration with the lowest id, so
+    // that the new worker gives every other configuration a different number than the old one.
     restart_with_settings(
         node,
         &[

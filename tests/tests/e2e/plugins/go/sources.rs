@@ -25,6 +25,8 @@ const EM_AARCH64: u8 = 0xb7;
 
 /// The largest executable that kctl accepts.
 const MAX_EXECUTABLE_BYTES: u64 = 128 << 20;
+/// Enough bytes for the executable's last line, which the simulated plugin server reads.
+const TAIL_BYTES: usize = 64;
 
 fn path(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -72,7 +74,8 @@ fn go_sources_and_executables_of_another_architecture_are_rejected() {
         .install(&foreign_executable)
         .fails_with("cannot run its -dump");
 
-    // With a saved dump, kctl need not run the executable. The leader then finds that no node can.
+    // With the output of `-dump` in a file, kctl need not run the executable. The control plane
+    // then rejects the release, because it has no executable for the node's architecture.
     let dump = r#"{"Plugins": [{"Name": "my-auth", "Version": "1.0.0", "Priority": 1, "Schema": {"name": "my-auth",
         "fields": [{"config": {"type": "record", "fields": [{"other": {"type": "string"}}]}}]}}]}"#;
     fs::write(sources.join(DUMP_FILE), dump).unwrap();
@@ -89,7 +92,7 @@ fn go_sources_and_executables_of_another_architecture_are_rejected() {
     assert_eq!(cluster.sighup_count(node), 0);
     assert_eq!(conf(node), original);
 
-    // No failure has used up the version.
+    // Without the wrong dump, the same version installs, with both executables.
     fs::remove_file(sources.join(DUMP_FILE)).unwrap();
     let output = cluster.install(&sources);
     assert_eq!(output.code, 0, "{output:?}");
@@ -158,7 +161,7 @@ fn peak_memory_mib(pid: &Value) -> u64 {
         .lines()
         .find_map(|line| line.strip_prefix("VmHWM:"))
         .unwrap();
-    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
 }
 
 #[test]
@@ -177,12 +180,13 @@ fn members_and_agents_do_not_hold_an_executable_in_memory() {
         .collect();
     let before: Vec<u64> = pids.iter().map(peak_memory_mib).collect();
 
-    // Pad the executable to the limit. The stand-in's server reads its last line, so repeat that.
+    // Pad the executable to the limit, and repeat its last bytes at the new end.
     let program = go::build(cluster.temp(), "2.0.0", Mode::Good);
     let bytes = fs::read(&program).unwrap();
     let mut file = File::options().append(true).open(&program).unwrap();
-    file.set_len(MAX_EXECUTABLE_BYTES - 64).unwrap();
-    file.write_all(&bytes[bytes.len() - 64..]).unwrap();
+    file.set_len(MAX_EXECUTABLE_BYTES - TAIL_BYTES as u64)
+        .unwrap();
+    file.write_all(&bytes[bytes.len() - TAIL_BYTES..]).unwrap();
     cluster.install(&program).ok();
     let has_both_artifacts = |member: &Value| {
         let files = fs::read_dir(Path::new(str_field(member, "data_dir")).join("artifacts"))

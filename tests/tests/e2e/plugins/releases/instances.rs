@@ -17,35 +17,31 @@ const HANDLER: &str = "return { PRIORITY = 800, VERSION = '1.0.0' }";
 /// Replaces the word `FIELDS` in the schemas below.
 const FIELDS: &str = "fields = { { config = { type = 'record', fields = {} } } }";
 
-/// Writes the plugin `my-x` and packs it as `x-edge`. Returns `PATH: TEXT` for each packed file.
+/// Writes a minimal plugin `my-x` below `root`. `files` add to its files, or replace them.
 ///
-/// `files` add to a minimal plugin, or replace its files. A path that begins with a slash is a
-/// module outside the plugin. A handler without a PRIORITY gets [`HANDLER`] appended.
-fn pack(dir: &Path, files: &[(&str, &str)]) -> Result<String, KctlOutput> {
-    let schema = format!("return {{ name = 'my-x', {FIELDS} }}");
-    for (path, text) in [
+/// A path that begins with a slash is a module outside the plugin. A handler without a PRIORITY
+/// gets [`HANDLER`] appended.
+fn write_plugin(root: &Path, files: &[(&str, &str)]) {
+    let default_files = [
         ("handler.lua", ""),
-        ("schema.lua", &schema),
+        ("schema.lua", "return { name = 'my-x', FIELDS }"),
         ("util.lua", "return {}"),
-    ]
-    .iter()
-    .chain(files)
-    {
-        let suffix = if *path == "handler.lua" && !text.contains("PRIORITY") {
-            HANDLER
-        } else {
-            ""
-        };
-        let path = path
-            .strip_prefix('/')
-            .map_or(format!("kong/plugins/my-x/{path}"), str::to_owned);
-        write(
-            &dir.join("source"),
-            &path,
-            &format!("{}\n{suffix}", text.replace("FIELDS", FIELDS)),
-        );
+    ];
+    for &(path, text) in default_files.iter().chain(files) {
+        let mut source = text.replace("FIELDS", FIELDS) + "\n";
+        if path == "handler.lua" && !text.contains("PRIORITY") {
+            source += HANDLER;
+        }
+        match path.strip_prefix('/') {
+            Some(module_path) => write(root, module_path, &source),
+            None => write(root, &format!("kong/plugins/my-x/{path}"), &source),
+        }
     }
+}
 
+/// Writes the plugin `my-x` and packs it as `x-edge`. Returns `PATH: TEXT` for each packed file.
+fn pack(dir: &Path, files: &[(&str, &str)]) -> Result<String, KctlOutput> {
+    write_plugin(&dir.join("source"), files);
     let args = "plugin pack source --as x-edge --priority -950 --no-lint --file x.rock".split(' ');
     let output = KctlOutput::from(
         Command::new(kctl_binary())
@@ -185,61 +181,80 @@ fn only_libraries_that_require_the_plugin_move_into_the_copy() {
 
 #[test]
 fn a_plugin_that_cannot_be_copied_is_rejected_with_the_reason() {
+    struct Case<'a> {
+        /// The file of the plugin that prevents the copy.
+        path: &'a str,
+        text: &'a str,
+        /// A part of kctl's error.
+        reason: &'a str,
+    }
+
     let dynamic_require = "handler.lua:2 requires a module by a name that kctl cannot follow";
-    for (path, text, reason) in [
-        (
-            "daos.lua",
-            "return { { name = 'x' } }",
-            "tables of its own (daos.lua)",
-        ),
-        (
-            "migrations/init.lua",
-            "return { '000' }",
-            "tables or migrations of its own",
-        ),
-        ("api.lua", "return { ['/x'] = {} }", "API routes of its own"),
-        (
-            "handler.lua",
-            "\nlocal function access(conf) require(conf.module) end",
-            dynamic_require,
-        ),
-        (
-            "handler.lua",
-            "local n = 'my-x'\nlocal function f(_, n) require('kong.plugins.' .. n .. '.util') end",
-            dynamic_require,
-        ),
-        (
-            "handler.lua",
-            "\nrequire(table.concat({ 'kong', 'plugins', 'my-x', 'util' }, '.'))",
-            dynamic_require,
-        ),
-        (
-            "handler.lua",
-            "\nlocal function f() require('kong.plugins.my' .. '-x.util') end",
-            dynamic_require,
-        ),
-        (
-            "handler.lua",
-            "_G['require']('kong.plugins.' .. ('MY-X'):lower() .. '.util')",
-            "still requires kong.plugins.my-x.util",
-        ),
-        (
-            "handler.lua",
-            "local d = ngx.shared[(...):match('^kong%.plugins%.([^.]+)')]",
-            "shared dictionary",
-        ),
-        (
-            "handler.lua",
-            "local h = require 'kong.plugins.cors.handler' h.PRIORITY = 1 return h",
-            "module outside the plugin",
-        ),
-        (
-            "handler.lua",
-            "return setmetatable({}, { __index = { PRIORITY = 1 }, __newindex = function() end })",
-            "does not keep",
-        ),
-        ("schema.lua", "error('no')", "cannot load the result"),
-    ] {
+    let cases = [
+        Case {
+            path: "daos.lua",
+            text: "return { { name = 'x' } }",
+            reason: "tables of its own (daos.lua)",
+        },
+        Case {
+            path: "migrations/init.lua",
+            text: "return { '000' }",
+            reason: "tables or migrations of its own",
+        },
+        Case {
+            path: "api.lua",
+            text: "return { ['/x'] = {} }",
+            reason: "API routes of its own",
+        },
+        Case {
+            path: "handler.lua",
+            text: "\nlocal function access(conf) require(conf.module) end",
+            reason: dynamic_require,
+        },
+        Case {
+            path: "handler.lua",
+            text: "local n = 'my-x'\n\
+                   local function f(_, n) require('kong.plugins.' .. n .. '.util') end",
+            reason: dynamic_require,
+        },
+        Case {
+            path: "handler.lua",
+            text: "\nrequire(table.concat({ 'kong', 'plugins', 'my-x', 'util' }, '.'))",
+            reason: dynamic_require,
+        },
+        Case {
+            path: "handler.lua",
+            text: "\nlocal function f() require('kong.plugins.my' .. '-x.util') end",
+            reason: dynamic_require,
+        },
+        Case {
+            path: "handler.lua",
+            text: "_G['require']('kong.plugins.' .. ('MY-X'):lower() .. '.util')",
+            reason: "still requires kong.plugins.my-x.util",
+        },
+        Case {
+            path: "handler.lua",
+            text: "local d = ngx.shared[(...):match('^kong%.plugins%.([^.]+)')]",
+            reason: "shared dictionary",
+        },
+        Case {
+            path: "handler.lua",
+            text: "local h = require 'kong.plugins.cors.handler' h.PRIORITY = 1 return h",
+            reason: "module outside the plugin",
+        },
+        Case {
+            path: "handler.lua",
+            text: "return setmetatable({}, { __index = { PRIORITY = 1 }, \
+                   __newindex = function() end })",
+            reason: "does not keep",
+        },
+        Case {
+            path: "schema.lua",
+            text: "error('no')",
+            reason: "cannot load the result",
+        },
+    ];
+    for Case { path, text, reason } in cases {
         let dir = tempfile::tempdir().unwrap();
         let output = pack(dir.path(), &[(path, text)]).unwrap_err();
         assert!(output.stderr.contains(reason), "{text}: {output:?}");
@@ -286,6 +301,7 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     }
     plugins::working(cluster.temp(), "y", "3.0.0");
 
+    // Install the plugin, and a copy whose higher priority makes it run first.
     run("plugin keygen").ok();
     run("plugin sign x-1.0.0 --key kctl.key").ok();
     run("plugin sign x-1.0.0 --key kctl.key --as x-edge --priority 950").ok();
@@ -294,11 +310,14 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     use_on_route(&cluster, "x");
     attach(&cluster, "x-edge");
     wait_for_order("x-edge;x;");
+
+    // A copy cannot take the name of another plugin. A diff with a copy needs `--as` too.
     run("plugin install y-3.0.0 --as x --all-nodes").fails_with("INSTANCE_NAME_TAKEN");
     run("plugin diff x-edge x-1.0.0").fails_with("add --as x-edge");
     run("plugin diff x-edge x-1.0.0 --as x-edge --exit-code").ok();
 
-    // An upgrade keeps the priority, and another priority needs no other version of the sources.
+    // An upgrade keeps the priority. The same sources can be installed with another priority, which
+    // kctl then appends to the version.
     let output = run("plugin install x-2.0.0 --as x-edge --all-nodes");
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stderr.contains("priority   950"), "{output:?}");
@@ -310,6 +329,8 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     );
 
     wait_for_order("x;x-edge;");
+
+    // kctl warns about a packed copy that lacks the priority of the installed one.
     run("plugin pack x-2.0.0 --as x-edge --as-version 3 --file plain.rock").ok();
     let output = run("plugin install plain.rock --all-nodes --dry-run");
     assert!(
@@ -317,6 +338,7 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
         "{output:?}"
     );
 
+    // The copy keeps working without the original.
     cluster.remove("x").ok();
     wait_for_order("x-edge;");
     cluster.remove("x-edge").ok();

@@ -3,6 +3,8 @@
 //! The LuaRocks server is the folder `server`. The usual test plugin, `guard`, needs the library
 //! `middle`, which needs `bottom`.
 
+use std::path::Path;
+
 use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header, request};
 use kctl_tests::rocks::TestRock;
 use kctl_tests::until;
@@ -53,29 +55,14 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
         "{first:?}"
     );
 
-    // Use the plugin on a route, so that its header shows the versions that run.
-    for (path, body) in [
-        (
-            "services",
-            json!({"name": "s", "url": "http://127.0.0.1:9"}),
-        ),
-        ("services/s/routes", json!({"paths": ["/"]})),
-        ("plugins", json!({"name": "guard"})),
-    ] {
-        let url = format!("{}/{path}", cluster.nodes()[0]["admin"].as_str().unwrap());
-        assert_eq!(
-            request(reqwest::Method::POST, &url, Some(body)).unwrap().0,
-            201
-        );
-    }
-
+    enable_guard(&cluster);
     wait_for_version_header(&cluster, "guard", "1.0.0-1 with 2.1-1");
     assert_contains(
         &kctl(&cluster, "plugin outdated").ok(),
         "no plugin has a newer version",
     );
 
-    // A newer dependency changes neither the same install nor what another plugin gets.
+    // Repeating the install changes nothing, although the server now has a newer `middle`.
     TestRock::library("middle", "2.2-1", &["bottom"]).publish(&server);
     let before = cluster.json(&["plugin", "get", "guard"]);
     let reloads = cluster.sighup_count(&cluster.nodes()[0]);
@@ -83,6 +70,8 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     assert_eq!(cluster.sighup_count(&cluster.nodes()[0]), reloads);
     assert_eq!(before["origin"]["rock"], "kong-plugin-guard");
 
+    // Plugins on a node share their modules. So the newest `audit`, which needs the newer `middle`,
+    // conflicts with the installed `guard`.
     TestRock::plugin("audit", "1.0-1", &["middle"], Some("middle")).publish(&server);
     TestRock::plugin("audit", "2.0-1", &["middle >= 2.2"], Some("middle")).publish(&server);
     let newest = kctl(
@@ -97,46 +86,10 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
         ],
     );
 
-    // `apply` finds a plugin without a source only if it is given a server.
-    let file = "_format_version: '3.0'\n\
-        _kctl: {plugins: [{name: audit, version: '1.0'}]}\n\
-        plugins: [{name: audit}]\n";
-    std::fs::write(cluster.temp().join("kong.yaml"), file).unwrap();
-    assert_fails_with(
-        &kctl(&cluster, "apply -f kong.yaml --yes"),
-        &["names no source"],
-    );
-    kctl(&cluster, "apply -f kong.yaml --yes --rocks-server server").ok();
-    wait_for_version_header(&cluster, "audit", "1.0-1 with 2.1-1");
-    kctl(&cluster, "diff -f kong.yaml --exit-code").ok();
+    assert_apply_needs_server(&cluster);
+    assert_upgrade_remembers_server(&cluster, &server);
 
-    // `outdated` and `upgrade` remember the server of the install.
-    TestRock::plugin("guard", "1.1.0-1", &["middle"], Some("middle")).publish(&server);
-    assert_eq!(
-        kctl(&cluster, "plugin outdated -o name").ok(),
-        "plugin/audit\nplugin/guard\n"
-    );
-
-    kctl(&cluster, "plugin upgrade guard --lock my.lock").ok();
-    wait_for_version_header(&cluster, "guard", "1.1.0-1 with 2.1-1");
-    assert_contains(
-        &std::fs::read_to_string(cluster.temp().join("my.lock")).unwrap(),
-        "1.1.0-1",
-    );
-    assert_contains(
-        &kctl(&cluster, "plugin upgrade kong-plugin-guard").ok(),
-        "up to date",
-    );
-    assert_fails_with(
-        &kctl(&cluster, "plugin upgrade guard@1.0.0"),
-        &["DOWNGRADE"],
-    );
-    assert_fails_with(
-        &kctl(&cluster, "plugin upgrade other"),
-        &["PLUGIN_NOT_INSTALLED"],
-    );
-
-    // An instance keeps its name and priority.
+    // A copy of the plugin under another name keeps that name and its priority in an upgrade.
     kctl(&cluster, &format!("{install} --as edge --priority 950")).ok();
     let output = kctl(&cluster, "plugin upgrade edge");
     assert!(output.stdout.contains("edge 1.1.0 is loaded"), "{output:?}");
@@ -147,6 +100,64 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     assert_fails_with(
         &kctl(&cluster, "plugin outdated"),
         &["not checked guard", "DOWNLOAD_FAILED"],
+    );
+}
+
+/// Enables the plugin and adds a route, so that its header shows the versions that run.
+fn enable_guard(cluster: &Cluster) {
+    for (path, body) in [
+        (
+            "services",
+            json!({"name": "s", "url": "http://127.0.0.1:9"}),
+        ),
+        ("services/s/routes", json!({"paths": ["/"]})),
+        ("plugins", json!({"name": "guard"})),
+    ] {
+        let url = format!("{}/{path}", cluster.nodes()[0]["admin"].as_str().unwrap());
+        assert_eq!(
+            request(reqwest::Method::POST, &url, Some(body)).unwrap().0,
+            201
+        );
+    }
+}
+
+/// `apply` finds a plugin without a source only if it is given a server.
+fn assert_apply_needs_server(cluster: &Cluster) {
+    let file = "_format_version: '3.0'\n\
+        _kctl: {plugins: [{name: audit, version: '1.0'}]}\n\
+        plugins: [{name: audit}]\n";
+    std::fs::write(cluster.temp().join("kong.yaml"), file).unwrap();
+    assert_fails_with(
+        &kctl(cluster, "apply -f kong.yaml --yes"),
+        &["names no source"],
+    );
+    kctl(cluster, "apply -f kong.yaml --yes --rocks-server server").ok();
+    wait_for_version_header(cluster, "audit", "1.0-1 with 2.1-1");
+    kctl(cluster, "diff -f kong.yaml --exit-code").ok();
+}
+
+/// `outdated` and `upgrade` remember the server of the install.
+fn assert_upgrade_remembers_server(cluster: &Cluster, server: &Path) {
+    TestRock::plugin("guard", "1.1.0-1", &["middle"], Some("middle")).publish(server);
+    assert_eq!(
+        kctl(cluster, "plugin outdated -o name").ok(),
+        "plugin/audit\nplugin/guard\n"
+    );
+
+    kctl(cluster, "plugin upgrade guard --lock my.lock").ok();
+    wait_for_version_header(cluster, "guard", "1.1.0-1 with 2.1-1");
+    assert_contains(
+        &std::fs::read_to_string(cluster.temp().join("my.lock")).unwrap(),
+        "1.1.0-1",
+    );
+    assert_contains(
+        &kctl(cluster, "plugin upgrade kong-plugin-guard").ok(),
+        "up to date",
+    );
+    assert_fails_with(&kctl(cluster, "plugin upgrade guard@1.0.0"), &["DOWNGRADE"]);
+    assert_fails_with(
+        &kctl(cluster, "plugin upgrade other"),
+        &["PLUGIN_NOT_INSTALLED"],
     );
 }
 
@@ -173,6 +184,8 @@ fn a_bundle_installs_its_plugins_together_and_an_upgrade_keeps_their_nodes() {
     std::fs::remove_dir_all(&server).unwrap();
 
     kctl(&cluster, "plugin install x.tar --node kong-1").ok();
+
+    // `audit` contains only `bottom`, and `guard` contains `middle` and `bottom`.
     let module_count = |plugin| {
         cluster.json(&["plugin", "get", plugin])["modules"]
             .as_array()

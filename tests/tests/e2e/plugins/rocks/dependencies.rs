@@ -7,9 +7,13 @@
 use kctl_package::rock::write_source_rock;
 use kctl_tests::rocks::{TestRock, publish, write_files};
 
-use super::{GUARD_VERSIONS, Home, assert_fails_with, guard_with_libraries};
+use super::{
+    GUARD_VERSIONS, Home, assert_fails_with, guard_plugin, guard_with_libraries, middle_library,
+};
 use crate::fixtures::output::assert_contains;
 
+/// `right` needs `shared` 1.x, but the newest `left` needs 2.x. Version 1.0 of the plugin can fall
+/// back to the older `left`; version 2.0 cannot.
 #[test]
 fn the_solver_backtracks_and_a_conflict_names_both_chains() {
     let home = Home::with_rocks(&[
@@ -37,6 +41,7 @@ fn the_solver_backtracks_and_a_conflict_names_both_chains() {
     );
 }
 
+/// Kong 3.1 ships version 3 of `lua-resty-session`, and Kong 3.9, the default, ships version 4.
 #[test]
 fn libraries_that_kong_ships_are_checked_but_never_packed() {
     let home = Home::with_rocks(&[
@@ -133,7 +138,7 @@ fn a_dependency_that_cannot_be_packed_is_named() {
 #[test]
 fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
     let home = Home::with_rocks(&guard_with_libraries());
-    let guard = &guard_with_libraries()[0];
+    let guard = guard_plugin();
     write_files(
         &home.path("local"),
         &[guard.files.clone(), vec![guard.rockspec()]].concat(),
@@ -160,8 +165,8 @@ fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
 
 #[test]
 fn the_rockspec_of_the_server_overrides_those_in_the_sources() {
-    let home = Home::with_rocks(&guard_with_libraries()[1..2]);
-    let guard = &guard_with_libraries()[0];
+    let home = Home::with_rocks(&[middle_library()]);
+    let guard = guard_plugin();
     // The archive inside the rock has a newer rockspec, with a dependency that does not exist.
     let (newer_rockspec, text) = TestRock::plugin("guard", "9.0-1", &["absent"], None).rockspec();
     let archive = write_source_rock(
@@ -211,7 +216,8 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
         publish(&home.path("server"), "odd-1-1.src.rock", &rock);
     };
 
-    // Both Lua files are packed, and kctl names the data file that it leaves out.
+    // Both Lua files are packed, and kctl names the data file that it leaves out. In place of a
+    // version, each of these modules returns its own name.
     publish_with_build(
         "type = 'none', copy_directories = { 'lua' }, \
          install = { lua = { 'a.lua', ['odd.d'] = 'd.json' } }",
@@ -249,7 +255,8 @@ fn a_library_may_come_before_its_plugin() {
 
     // A file named handler.lua does not make a library a plugin.
     let mut lookalike = TestRock::library("events", "1-1", &[]);
-    lookalike.files[0].0 = "events/handler.lua".into();
+    let (module_path, _) = &mut lookalike.files[0];
+    *module_path = "events/handler.lua".into();
     lookalike.publish(&home.path("server"));
     let versions = home.packed_versions("server/events-1-1.src.rock kong-plugin-guard");
     assert_eq!(
@@ -260,13 +267,11 @@ fn a_library_may_come_before_its_plugin() {
 
 #[test]
 fn a_development_version_is_used_only_if_the_command_names_it() {
-    let home = Home::with_rocks(
-        &[
-            &guard_with_libraries()[..2],
-            &[TestRock::library("bottom", "scm-1", &[])],
-        ]
-        .concat(),
-    );
+    let home = Home::with_rocks(&[
+        guard_plugin(),
+        middle_library(),
+        TestRock::library("bottom", "scm-1", &[]),
+    ]);
     let expected = "1.0.0, bottom scm-1, middle 2.1-1";
 
     assert_fails_with(
@@ -282,6 +287,8 @@ fn a_development_version_is_used_only_if_the_command_names_it() {
     assert_eq!(home.packed_versions("x.tar"), expected);
 }
 
+/// Folders such as `specs` and `t` usually hold tests. Their files are packed only if the rockspec
+/// lists them. The "version" of these extra modules is `x`.
 #[test]
 fn listed_modules_are_packed_whatever_their_folders_are_called() {
     let mut library = TestRock::library("kit", "1-1", &[]);

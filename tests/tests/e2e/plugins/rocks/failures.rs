@@ -16,6 +16,8 @@ use super::{GUARD_VERSIONS, Home, assert_fails_with, guard_with_libraries};
 
 const PUBLIC: &str = "http://luarocks.org";
 const PACK: &str = "pack kong-plugin-guard";
+/// The suffix that every path has.
+const EVERY_PATH: &str = "";
 
 /// A raw HTTP response. `rest` has further headers, the empty line, and the body.
 fn http_response(status: u16, rest: &str) -> String {
@@ -25,6 +27,7 @@ fn http_response(status: u16, rest: &str) -> String {
 /// The answers of a server that is down.
 fn outage_responses() -> Vec<String> {
     vec![
+        // The server closes the connection without an answer.
         String::new(),
         http_response(500, "\r\n"),
         http_response(503, "\r\n"),
@@ -35,6 +38,8 @@ fn outage_responses() -> Vec<String> {
 fn unusable_responses() -> Vec<String> {
     let mut answers =
         Vec::from([204, 400, 401, 403, 404, 410, 429].map(|status| http_response(status, "\r\n")));
+
+    // Bodies that are not a manifest.
     let bodies = [
         "",
         "<html>",
@@ -42,6 +47,8 @@ fn unusable_responses() -> Vec<String> {
         "{\"repository\": null}",
     ];
     answers.extend(bodies.map(|body| http_response(200, &format!("\r\n{body}"))));
+
+    // A body that ends before its announced length.
     answers.push(http_response(
         200,
         "Content-Length: 99\r\n\r\nrepository = {}",
@@ -58,6 +65,8 @@ fn start_private_server() -> (Home, WebServer) {
     let home = Home::with_rocks(&guard_with_libraries());
     for mut rock in guard_with_libraries() {
         let (_, source) = &mut rock.files[0];
+
+        // `packed_versions` reads a module's first string, so it would report "impostor".
         source.splice(0..0, b"-- \"impostor\"\n".iter().copied());
         rock.publish(&home.path("public"));
     }
@@ -82,7 +91,7 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
 
     // Each failure ends the command, whether it hits every path, the plugin or a library.
     for failure in [outage_responses(), unusable_responses()].concat() {
-        private.fail("", &failure);
+        private.fail(EVERY_PATH, &failure);
         assert_fails_with(
             &home.kctl_plugin(PACK),
             &["DOWNLOAD_FAILED", &private.url, "does not go on"],
@@ -102,7 +111,7 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
     }
 
     // The other commands behave the same.
-    private.fail("", &http_response(404, "\r\n"));
+    private.fail(EVERY_PATH, &http_response(404, "\r\n"));
     for verb in ["lint", "bundle", "search", "versions"] {
         assert_fails_with(
             &home.kctl_plugin(&format!("{verb} kong-plugin-guard")),
@@ -114,8 +123,7 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
         &["DOWNLOAD_FAILED"],
     );
 
-    // A port that refuses, TLS that fails, credentials for the other scheme, and a lost file of
-    // credentials.
+    // A refused connection and a failed TLS handshake end the command too.
     private.recover();
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -131,10 +139,13 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
         );
     }
 
+    // Credentials for the HTTPS address also mark its HTTP address as private.
     home.configure(&format!(
         "servers = ['http{closed}', 'public']\ncredentials.'https{closed}' = 'token'"
     ));
     assert_fails_with(&home.kctl_plugin(PACK), &["does not go on"]);
+
+    // A missing file of credentials is an error.
     configure_with_token(&home, &private.url, "public");
     std::fs::remove_file(home.path("token")).unwrap();
     assert_fails_with(&home.kctl_plugin(PACK), &["CONFIG_INVALID"]);
@@ -149,7 +160,7 @@ fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
 
     // A server that is down is skipped for a local mirror, but not for luarocks.org.
     for failure in outage_responses() {
-        first_server.fail("", &failure);
+        first_server.fail(EVERY_PATH, &failure);
         set_later_servers(&format!("'server', '{PUBLIC}'"));
         assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
         assert_fails_with(
@@ -164,7 +175,7 @@ fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
     // A server that answers with anything but a manifest is not skipped.
     set_later_servers("'server'");
     for failure in unusable_responses() {
-        first_server.fail("", &failure);
+        first_server.fail(EVERY_PATH, &failure);
         assert_fails_with(
             &home.kctl_plugin(PACK),
             &["DOWNLOAD_FAILED", "does not go on"],
@@ -179,7 +190,8 @@ fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
     first_server.recover();
     assert_eq!(home.packed_versions("kong-plugin-other"), "1");
 
-    // A directory that is not mounted is absent or empty.
+    // A missing directory, such as an unmounted share, counts as a server that is down. An empty
+    // directory is an error.
     home.configure(&format!("servers = ['share', '{PUBLIC}']"));
     assert_fails_with(&home.kctl_plugin(PACK), &["does not go on"]);
     home.configure("servers = ['share', 'server']");
@@ -196,6 +208,8 @@ fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
     assert_fails_with(&home.kctl_plugin(PACK), &["CONFIG_INVALID"]);
 }
 
+/// A server can have rocks that its manifest does not list. If it fails while kctl looks for such a
+/// rock, kctl must not conclude that the rock is absent and take the public one.
 #[test]
 fn a_failure_does_not_hide_the_rocks_that_a_manifest_leaves_out() {
     let (home, private) = start_private_server();
@@ -220,7 +234,8 @@ fn a_failure_does_not_hide_the_rocks_that_a_manifest_leaves_out() {
         }
     }
 
-    // An object store denies every file that does not exist.
+    // An object store answers 403 for a file that does not exist. So that answer to a guessed
+    // rockspec does not keep kctl from the next server.
     private.fail(".rockspec", &http_response(403, "\r\n"));
     TestRock::plugin("other", "1-1", &[], None).publish(&home.path("public"));
     assert_eq!(home.packed_versions("kong-plugin-other@1-1"), "1");
@@ -233,7 +248,7 @@ fn a_server_that_fails_does_not_affect_earlier_ones() {
         "servers = ['server', '{0}']\ncredentials.'{0}' = 'token'",
         private.url
     ));
-    private.fail("", &http_response(401, "\r\n"));
+    private.fail(EVERY_PATH, &http_response(401, "\r\n"));
 
     assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
     assert_fails_with(
@@ -251,7 +266,7 @@ fn with_a_lock_any_server_may_supply_the_same_bytes() {
         GUARD_VERSIONS
     );
 
-    private.fail("", &http_response(401, "\r\n"));
+    private.fail(EVERY_PATH, &http_response(401, "\r\n"));
     assert_fails_with(
         &home.kctl_plugin("pack kong-plugin-guard --lock my.lock"),
         &["SHA256_MISMATCH"],
@@ -266,7 +281,7 @@ fn with_a_lock_any_server_may_supply_the_same_bytes() {
         http_response(200, "\r\n"),
         http_response(302, "Location: /login\r\n\r\n"),
     ] {
-        private.fail("", &failure);
+        private.fail(EVERY_PATH, &failure);
         assert_eq!(
             home.packed_versions("kong-plugin-guard --lock my.lock"),
             GUARD_VERSIONS

@@ -9,7 +9,10 @@ use kctl_package::rock::{md5, write_source_rock};
 use kctl_shared::digest::Digest;
 use kctl_tests::rocks::{TestRock, WebServer, publish, write_files};
 
-use super::{GUARD_VERSIONS, Home, assert_fails_with, guard_with_libraries};
+use super::{
+    GUARD_VERSIONS, Home, assert_fails_with, bottom_library, guard_plugin, guard_with_libraries,
+    middle_library,
+};
 use crate::fixtures::output::assert_contains;
 
 #[test]
@@ -80,7 +83,7 @@ fn a_lock_reproduces_the_same_rocks_or_the_error_names_the_lock() {
 #[test]
 fn a_lock_or_bundle_is_valid_for_the_arguments_that_wrote_it() {
     let home = Home::with_rocks(&guard_with_libraries());
-    let guard = &guard_with_libraries()[0];
+    let guard = guard_plugin();
     TestRock::library("penlight", "1.14.0-1", &[]).publish(&home.path("server"));
     write_files(
         &home.path("local"),
@@ -91,6 +94,8 @@ fn a_lock_or_bundle_is_valid_for_the_arguments_that_wrote_it() {
         &home.kctl_plugin("pack ./absent --lock a.lock"),
         &["SOURCE_UNREADABLE"],
     );
+
+    // Kong ships `penlight`, so it is not packed. The bundle and the lock must still be valid.
     home.kctl_plugin("bundle kong-plugin-guard penlight --file x.tar --lock a.lock")
         .ok();
     assert_eq!(home.packed_versions("x.tar"), GUARD_VERSIONS);
@@ -108,11 +113,14 @@ fn a_lock_or_bundle_is_valid_for_the_arguments_that_wrote_it() {
 
 #[test]
 fn a_rockspec_is_followed_to_an_archive() {
-    let home = Home::with_rocks(&guard_with_libraries()[1..]);
+    let home = Home::with_rocks(&[middle_library(), bottom_library()]);
     let web = WebServer::start(&home.path("server"), None);
-    let mut guard = guard_with_libraries().remove(0);
+    let mut guard = guard_plugin();
     let archive = write_source_rock(&guard.sources()).unwrap();
     publish(&home.path("server"), "v1.zip", &archive);
+
+    // Writes the rockspec with these `source` fields to `server` and `downloads`. Returns its file
+    // name.
     let mut publish_with_source = |source: String| {
         guard.source = source;
         let (file, text) = guard.rockspec();
@@ -144,7 +152,7 @@ fn a_rockspec_is_followed_to_an_archive() {
         &["is a local file"],
     );
 
-    // So are URLs that lead to no archive.
+    // A URL that leads to a web page, or to any other file than an archive, is rejected.
     let file = publish_with_source(format!("url = '{}/login'", web.url));
     assert_fails_with(
         &home.kctl_plugin("pack kong-plugin-guard"),
@@ -196,7 +204,7 @@ fn a_rockspec_is_followed_to_an_archive() {
 
 #[test]
 fn a_lock_keeps_the_commit_of_a_tag_and_a_bundle_needs_no_server() {
-    let home = Home::with_rocks(&guard_with_libraries()[..2]);
+    let home = Home::with_rocks(&[guard_plugin(), middle_library()]);
     if !home.has_program("git") || !home.has_program("luarocks") {
         return;
     }
@@ -223,7 +231,7 @@ fn a_lock_keeps_the_commit_of_a_tag_and_a_bundle_needs_no_server() {
     );
     let (file, text) = TestRock {
         source,
-        ..guard_with_libraries().remove(2)
+        ..bottom_library()
     }
     .rockspec();
     publish(&home.path("server"), &file, &text);

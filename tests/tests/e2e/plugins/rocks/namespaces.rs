@@ -8,8 +8,13 @@ use kctl_tests::rocks::{TestRock, WebServer};
 use super::{Home, assert_fails_with};
 use crate::fixtures::output::assert_contains;
 
-/// The main manifest, Alice and Bob each have a library `acl`; Alice has a fork of `guard` that
-/// needs hers.
+/// A server on which the version of a rock shows its namespace:
+///
+/// | Namespace | Plugin `guard` | Library `acl` |
+/// |---|---|---|
+/// | none | 9-1 | 9-1 |
+/// | `alice` | 1-1, which needs `Alice/acl` | 1-1 |
+/// | `bob` | | 2-1 |
 fn home_with_namespaces() -> Home {
     let home = Home::with_rocks(&[
         TestRock::plugin("guard", "9-1", &[], None),
@@ -86,18 +91,25 @@ fn a_namespaced_dependency_wins_over_a_plain_one_and_two_namespaces_conflict() {
         rock.publish(&home.path("server"));
     }
 
+    // The plugin accepts any `acl`, so it gets Alice's, which `middle` needs.
     assert_eq!(
         home.packed_versions("kong-plugin-audit 1"),
         "1, acl 1-1, middle 1-1"
     );
+
+    // The plugin needs Alice's `acl`, and `middle` 2 needs Bob's.
     assert_fails_with(
         &home.kctl_plugin("pack kong-plugin-audit 2"),
         &["DEPENDENCY_CONFLICT", "needs alice/acl", "needs bob/acl"],
     );
+
+    // The plugin accepts any `middle`, so kctl avoids that conflict with version 1.
     assert_eq!(
         home.packed_versions("kong-plugin-audit 3"),
         "3, acl 1-1, middle 1-1"
     );
+
+    // Kong ships `penlight`, and kctl cannot tell from which namespace.
     assert_contains(
         &home.kctl_plugin("pack kong-plugin-audit 4").stderr,
         "cannot check that it is alice/penlight",
@@ -149,7 +161,7 @@ fn locks_and_bundles_keep_the_namespace() {
         &["LOCK_MISMATCH"],
     );
 
-    // A lock of kctl 0.2 has no namespaces.
+    // kctl 0.2 wrote no namespaces into its locks. Such a lock is still accepted.
     let server_flags = "--rocks-server server/manifests/alice --rocks-server server";
     home.kctl_plugin(&format!(
         "pack kong-plugin-guard {server_flags} --lock c.lock"
@@ -168,6 +180,7 @@ fn locks_and_bundles_keep_the_namespace() {
         "1, acl 1-1"
     );
 
+    // A bundle works without the server. Unpacked, it is a server with the same namespace.
     home.kctl_plugin("bundle alice/kong-plugin-guard --file x.tar")
         .ok();
     std::fs::remove_dir_all(home.path("server")).unwrap();

@@ -31,7 +31,7 @@ fn kctl_with_servers(cluster: &Cluster, servers: &str, line: &str) -> KctlOutput
     command.current_dir(cluster.temp()).output().unwrap().into()
 }
 
-/// `ROCK VERSION SERVER` for each rock of the plugin `guard`, with the last word of the server.
+/// `ROCK VERSION SERVER` for each rock of the plugin `guard`, with each server's directory name.
 fn rock_origins(cluster: &Cluster) -> String {
     let plugin = cluster.json(&["plugin", "get", "guard"]);
     let mut rocks = plugin["libraries"].as_array().unwrap().clone();
@@ -53,7 +53,9 @@ fn rock_origins(cluster: &Cluster) -> String {
 #[test]
 fn every_upgrade_keeps_the_servers_of_the_plugin_and_of_its_libraries() {
     let cluster = Cluster::start(1, 1);
-    let publish = |server: &str, rock: TestRock| drop(rock.publish(&cluster.temp().join(server)));
+    let publish = |server: &str, rock: TestRock| {
+        rock.publish(&cluster.temp().join(server));
+    };
     let guard = |version: &str| TestRock::plugin("guard", version, &["middle"], None);
     let assert_versions = |guard: &str, bottom: &str| {
         let expected = format!(
@@ -140,6 +142,7 @@ fn a_plugin_from_a_path_keeps_its_libraries_and_is_not_found_on_the_public_serve
     TestRock::library("middle", "99-1", &[]).publish(&path("public"));
     TestRock::plugin("guard", "99-1", &[], None).publish(&path("public"));
 
+    // Only the first install names the library's server. The second one remembers it.
     write("1.0.0-1");
     run("plugin install ./v1.0.0-1 --as-version 1.0.0 --all-nodes --rocks-server libraries").ok();
     write("2.0.0-1");
@@ -156,8 +159,12 @@ fn a_plugin_from_a_path_keeps_its_libraries_and_is_not_found_on_the_public_serve
 #[test]
 fn an_upgrade_keeps_the_namespace() {
     let cluster = Cluster::start(1, 1);
-    let publish = |server: &str, rock: TestRock| drop(rock.publish(&cluster.temp().join(server)));
+    let publish = |server: &str, rock: TestRock| {
+        rock.publish(&cluster.temp().join(server));
+    };
     let guard = |version: &str| TestRock::plugin("guard", version, &["acl"], None);
+
+    // Both servers have rocks of version 99 outside any namespace, which must never be chosen.
     for server in ["server", "moved"] {
         publish(server, guard("99-1"));
         publish(server, TestRock::library("acl", "99-1", &[]));
@@ -190,6 +197,7 @@ fn an_upgrade_keeps_the_namespace() {
         "alice/kong-plugin-guard 2-1 server, bob/acl 1-1 server"
     );
 
+    // On another server, the rocks still come from the same namespaces.
     publish("moved/manifests/alice", guard("3-1"));
     kctl(&cluster, "plugin upgrade guard --rocks-server moved").ok();
     assert_eq!(

@@ -6,7 +6,7 @@
 
 use kctl_tests::rocks::{TestRock, WebServer};
 
-use super::{GUARD_VERSIONS, Home, assert_fails_with, guard_with_libraries};
+use super::{GUARD_VERSIONS, Home, assert_fails_with, bottom_library, guard_with_libraries};
 
 fn guard(version: &str) -> TestRock {
     TestRock::plugin("guard", version, &[], None)
@@ -84,6 +84,7 @@ fn kctl_and_luarocks_read_each_others_servers() {
         "1.0"
     );
 
+    // The first server decides the version, although its rock is not for Lua 5.1.
     TestRock::plugin("modern", "9.0-1", &[], None).publish(&home.path("public"));
     assert_eq!(
         home.packed_versions(
@@ -92,7 +93,7 @@ fn kctl_and_luarocks_read_each_others_servers() {
         "1.0"
     );
 
-    // An archived version is in no manifest.
+    // LuaRocks' manifest does not list this version, but kctl finds it by its exact name.
     guard("0.9.0-1").publish(&home.path("server"));
     assert_eq!(home.packed_versions("kong-plugin-guard@0.9.0-1"), "0.9.0");
 
@@ -110,6 +111,7 @@ fn kctl_and_luarocks_read_each_others_servers() {
         "0.9.0, bottom 0.3-1"
     );
 
+    // A push cannot replace a version with other content.
     home.kctl_plugin("pack kong-plugin-guard --as-version 0.9.0 --file other.rock")
         .ok();
     assert_fails_with(
@@ -127,7 +129,7 @@ fn a_password_goes_only_to_its_server() {
 
     // The private server redirects one rock to a store, which must not see the password.
     let rock = "bottom-0.3-1.src.rock";
-    guard_with_libraries()[2].publish(&home.path("store"));
+    bottom_library().publish(&home.path("store"));
     std::fs::write(
         home.path(&format!("server/{rock}.redirect")),
         format!("{}/moved", store.url),

@@ -114,7 +114,8 @@ fn versions_compare_as_in_the_real_luarocks() {
             });
             prop_assert_eq!(actual.concat(), expected, "{} and {}", a, b);
 
-            // The total order only breaks ties.
+            // `compare` is LuaRocks' order, in which different versions can be equal. `Ord` must
+            // agree with it for all other pairs.
             let a = RockVersion::parse(a).unwrap();
             let b = RockVersion::parse(b).unwrap();
             prop_assert!(a.compare(&b).is_eq() || a.compare(&b) == a.cmp(&b));

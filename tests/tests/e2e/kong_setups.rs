@@ -168,7 +168,8 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     let list_migrations =
         |node: &Value| run_kong(node, &["migrations", "list", "-c", str_field(node, "conf")]);
 
-    // The flag beside a migration's name says whether it has a second part.
+    // The flag beside a migration's name says whether it has a second part: a `teardown`, which
+    // `kong migrations finish` runs.
     let first = plugins::with_migrations(root, "tabled", "1.0.0", &[("000_base", false)]);
     cluster.install(&first).ok();
     let node = cluster.nodes()[0].clone();

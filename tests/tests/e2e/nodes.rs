@@ -45,6 +45,13 @@ fn has_condition(node: &Value, code: &str) -> bool {
         .is_some_and(|conditions| conditions.iter().any(|condition| condition["code"] == code))
 }
 
+fn weekday_in_three_days() -> &'static str {
+    // Day 0 of the Unix epoch was a Thursday.
+    const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
+    let today = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
+    WEEKDAYS[((today + 3) % 7) as usize]
+}
+
 /// Starts an install on all nodes, and returns the id of its operation.
 fn start_install(cluster: &Cluster, sources: &Path) -> String {
     let output = cluster.kctl(&[
@@ -85,10 +92,8 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     cluster.kctl(&["group", "unhold"]).ok();
     assert_eq!(cluster.wait_until_ended(&first)["phase"], "Succeeded");
 
-    // A window that is days away, so that it cannot open during the test.
-    // Day 0 of the Unix epoch was a Thursday.
-    let days = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
-    let day = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"][((days + 3) % 7) as usize];
+    // An install waits for a closed window. This one cannot open during the test.
+    let day = weekday_in_three_days();
     let output = cluster.kctl(&["group", "set", "--window", "whenever"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
     assert!(output.stderr.contains("WINDOW_INVALID"), "{output:?}");
@@ -110,7 +115,24 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     cluster.kctl(&["group", "set", "--no-windows"]).ok();
     assert_eq!(cluster.wait_until_ended(&second)["phase"], "Succeeded");
 
-    // A removal is refused while the group expects a node that has no agent.
+    assert_removal_needs_all_expected_nodes(&cluster);
+
+    // Every command is in the audit log.
+    let audit = cluster.kctl(&["audit"]);
+    for verb in [
+        "node.hold",
+        "node.unhold",
+        "group.hold",
+        "group.unhold",
+        "group.windows",
+        "group.expect-nodes",
+    ] {
+        assert!(audit.stdout.contains(verb), "{verb} in {audit:?}");
+    }
+}
+
+/// A removal is refused while the group expects a node that has no agent.
+fn assert_removal_needs_all_expected_nodes(cluster: &Cluster) {
     cluster.kctl(&["group", "set", "--expect-nodes", "3"]).ok();
     let output = cluster.kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
@@ -128,19 +150,6 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
         .kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"])
         .ok();
     assert_eq!(cluster.kctl(&["group", "set"]).code, exit_code::USAGE);
-
-    // Every command is in the audit log.
-    let audit = cluster.kctl(&["audit"]);
-    for verb in [
-        "node.hold",
-        "node.unhold",
-        "group.hold",
-        "group.unhold",
-        "group.windows",
-        "group.expect-nodes",
-    ] {
-        assert!(audit.stdout.contains(verb), "{verb} in {audit:?}");
-    }
 }
 
 /// Adds load balancer hooks to a node's agent, and returns their directory.
@@ -247,7 +256,7 @@ fn a_decommissioned_node_returns_only_after_approval() {
     let node = cluster.nodes()[2].clone();
     let name = id(&node);
 
-    // `--attest` is only for nodes that are gone.
+    // With `--attest`, the user declares that the machine is gone. A live node contradicts that.
     let output = cluster.kctl(&["node", "decommission", &name, "--attest", "--yes"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(output.stderr.contains("NODE_IS_LIVE"), "{output:?}");
@@ -323,7 +332,11 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
         (loaded.is_some() && stage == "Enabled").then_some(())
     });
 
-    // A removal waits for an unreachable node until a person attests that it is gone.
+    assert_removal_waits_for_attestation(&cluster);
+}
+
+/// A removal waits for an unreachable node until a person attests that it is gone.
+fn assert_removal_waits_for_attestation(cluster: &Cluster) {
     let lost_node = cluster.nodes()[2].clone();
     freeze(&lost_node["agent_pid"]);
     let output = cluster.kctl(&[
@@ -359,7 +372,7 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
     signal(&lost_node["agent_pid"], "CONT");
     until("the node to be rejected", || {
         has_condition(
-            &node_status(&cluster, &id(&lost_node)),
+            &node_status(cluster, &id(&lost_node)),
             "NODE_DECOMMISSIONED",
         )
         .then_some(())

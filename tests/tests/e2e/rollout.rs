@@ -1,6 +1,8 @@
 //! Rollouts in waves, and the commands that users can give while they run (docs/rollouts.md).
 //!
 //! The first wave is the *canary*. After a wave, the rollout *bakes*: it waits and watches.
+//! `promote` starts the next wave at once. `excuse` lets the rollout end without a node, which
+//! catches up later.
 
 mod metrics;
 mod webhook;

@@ -46,45 +46,61 @@ fn snapshot_dir(dir: &Path) -> BTreeMap<PathBuf, FileState> {
 
 #[test]
 fn add_and_remove_change_only_the_plugin_list() {
-    // The file's name, Kong's version, and the text before and after adding `hello`.
-    for (name, version, text, expected) in [
-        (
-            "kong.conf",
-            "3.9.1",
-            "plugins = bundled # these\n",
-            "plugins = bundled,hello # these\n",
-        ),
-        (
-            "kong.conf",
-            "2.8",
-            "a = 1\r\nplugins=bundled",
-            "a = 1\r\nplugins=bundled,hello",
-        ),
-        (
-            "kong.conf",
-            "0.14.1",
-            "plugins = bundled\ncustom_plugins = a\n",
-            "plugins = bundled,hello\ncustom_plugins = a\n",
-        ),
-        (
-            "kong.conf",
-            "0.13.1",
-            "custom_plugins = a\n",
-            "custom_plugins = a,hello\n",
-        ),
-        (
-            "kong.yml",
-            "Kong version: 0.8.3",
-            "custom_plugins:\n  - a\n",
-            "custom_plugins:\n  - a\n  - hello\n",
-        ),
-        (
-            "kong.yml",
-            "0.5.4",
-            "plugins_available: [ssl, jwt]\n",
-            "plugins_available: [ssl, jwt, hello]\n",
-        ),
-    ] {
+    struct Case<'a> {
+        /// The name of the file.
+        name: &'a str,
+        /// The version of Kong, which decides the file's format.
+        version: &'a str,
+        text: &'a str,
+        /// The text after adding `hello`.
+        expected: &'a str,
+    }
+
+    let cases = [
+        Case {
+            name: "kong.conf",
+            version: "3.9.1",
+            text: "plugins = bundled # these\n",
+            expected: "plugins = bundled,hello # these\n",
+        },
+        Case {
+            name: "kong.conf",
+            version: "2.8",
+            text: "a = 1\r\nplugins=bundled",
+            expected: "a = 1\r\nplugins=bundled,hello",
+        },
+        Case {
+            name: "kong.conf",
+            version: "0.14.1",
+            text: "plugins = bundled\ncustom_plugins = a\n",
+            expected: "plugins = bundled,hello\ncustom_plugins = a\n",
+        },
+        Case {
+            name: "kong.conf",
+            version: "0.13.1",
+            text: "custom_plugins = a\n",
+            expected: "custom_plugins = a,hello\n",
+        },
+        Case {
+            name: "kong.yml",
+            version: "Kong version: 0.8.3",
+            text: "custom_plugins:\n  - a\n",
+            expected: "custom_plugins:\n  - a\n  - hello\n",
+        },
+        Case {
+            name: "kong.yml",
+            version: "0.5.4",
+            text: "plugins_available: [ssl, jwt]\n",
+            expected: "plugins_available: [ssl, jwt, hello]\n",
+        },
+    ];
+    for Case {
+        name,
+        version,
+        text,
+        expected,
+    } in cases
+    {
         let dir = tempfile::tempdir().unwrap();
         let conf = dir.path().join(name);
         fs::write(&conf, text).unwrap();
@@ -138,51 +154,55 @@ fn editing_a_symbolic_link_changes_its_target() {
 
 #[test]
 fn unusual_values_are_edited_correctly_or_rejected() {
-    // The original text, and either the code of the rejection or the text after adding `x`.
-    for (text, code, expected) in [
+    enum Outcome {
+        /// The file has this text afterwards.
+        Edited(&'static str),
+        /// The command fails with this code.
+        Rejected(&'static str),
+    }
+
+    // The original text, and the outcome of adding `x`.
+    for (text, outcome) in [
         (
             "plugins = bundled\r\nb = 1\r\n",
-            None,
-            "plugins = bundled,x\r\nb = 1\r\n",
+            Outcome::Edited("plugins = bundled,x\r\nb = 1\r\n"),
         ),
-        ("plugins = bundled", None, "plugins = bundled,x"),
+        ("plugins = bundled", Outcome::Edited("plugins = bundled,x")),
         (
             "plugins = a\nplugins = bundled\n",
-            None,
-            "plugins = a\nplugins = bundled,x\n",
+            Outcome::Edited("plugins = a\nplugins = bundled,x\n"),
         ),
         (
             "plugins = bundled#note\n",
-            None,
-            "plugins = bundled,x#note\n",
+            Outcome::Edited("plugins = bundled,x#note\n"),
         ),
         (
             "plugins = bundled,\\\n  a\n",
-            None,
-            "plugins = bundled,\\\n  a,x\n",
+            Outcome::Edited("plugins = bundled,\\\n  a,x\n"),
         ),
         (
             "b = 1\nplugins = bundled,\\\n",
-            None,
-            "b = 1\nplugins = bundled,x # added by kctl\nplugins = bundled,\\\n",
+            Outcome::Edited("b = 1\nplugins = bundled,x # added by kctl\nplugins = bundled,\\\n"),
         ),
-        ("plugins = \"bundled\"\n", Some("PLUGINS_QUOTED"), ""),
+        (
+            "plugins = \"bundled\"\n",
+            Outcome::Rejected("PLUGINS_QUOTED"),
+        ),
         (
             "plugins = {vault://env/plugins}\n",
-            Some("UNMANAGED_VALUE"),
-            "",
+            Outcome::Rejected("UNMANAGED_VALUE"),
         ),
-        ("plugins = off\n", Some("PLUGINS_OFF"), ""),
-        ("plugins =\n", Some("PLUGINS_EMPTY"), ""),
-        ("[plugins]\n", Some("UNMANAGED_VALUE"), ""),
-        ("[\n", Some("CONF_UNPARSABLE"), ""),
+        ("plugins = off\n", Outcome::Rejected("PLUGINS_OFF")),
+        ("plugins =\n", Outcome::Rejected("PLUGINS_EMPTY")),
+        ("[plugins]\n", Outcome::Rejected("UNMANAGED_VALUE")),
+        ("[\n", Outcome::Rejected("CONF_UNPARSABLE")),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let conf = dir.path().join("kong.conf");
         fs::write(&conf, text).unwrap();
         let output = kctl_conf(&["add", "x"], &conf);
-        match code {
-            None => {
+        match outcome {
+            Outcome::Edited(expected) => {
                 assert_eq!(output.code, 0, "{text:?} {output:?}");
                 assert_eq!(
                     fs::read_to_string(&conf).unwrap(),
@@ -190,7 +210,7 @@ fn unusual_values_are_edited_correctly_or_rejected() {
                     "{text:?} {output:?}"
                 );
             }
-            Some(code) => {
+            Outcome::Rejected(code) => {
                 assert_eq!(output.code, exit_code::ERROR, "{text:?} {output:?}");
                 assert!(output.stderr.contains(code), "{text:?} {output:?}");
                 assert_eq!(fs::read_to_string(&conf).unwrap(), text);
@@ -438,7 +458,7 @@ fn an_old_plugin_list_needs_the_kong_version() {
 
 #[test]
 fn names_of_kongs_own_plugins_are_edited_too() {
-    // `None` expects a rejection.
+    // The original text, the command, and the text afterwards; `None` if kctl rejects the command.
     for (text, args, expected) in [
         (
             "plugins = key-auth,stamp\n",
@@ -484,11 +504,11 @@ fn names_of_kongs_own_plugins_are_edited_too() {
         let conf = dir.path().join("kong.conf");
         fs::write(&conf, text).unwrap();
         let output = kctl_conf(args, &conf);
-        assert_eq!(
-            output.code,
-            i32::from(expected.is_none()),
-            "{text} {args:?}: {output:?}"
-        );
+        let expected_code = match expected {
+            Some(_) => exit_code::SUCCESS,
+            None => exit_code::ERROR,
+        };
+        assert_eq!(output.code, expected_code, "{text} {args:?}: {output:?}");
         assert_eq!(
             fs::read_to_string(&conf).unwrap(),
             expected.unwrap_or(text),

@@ -8,6 +8,8 @@ use kctl_tests::{plugins, until};
 use super::assert_error;
 use crate::fixtures::exit_code;
 
+const NO_COMPLETIONS: [&str; 0] = [];
+
 /// What bash offers at the end of `line`, with the script of `kctl completion bash`.
 fn complete_in_bash(config: &std::path::Path, line: &str) -> Vec<String> {
     // Load the script, set the variables that bash would set on Tab, and call the function that
@@ -58,10 +60,10 @@ fn completion_is_silent_when_the_cluster_does_not_answer() {
         complete_in_bash(&config, "kctl status --context m"),
         ["mute"]
     );
-    assert_eq!(complete_in_bash(&config, "kctl node get "), [""; 0]);
+    assert_eq!(complete_in_bash(&config, "kctl node get "), NO_COMPLETIONS);
     assert_eq!(
         complete_in_bash(&config, "kctl --context missing node get "),
-        [""; 0]
+        NO_COMPLETIONS
     );
 }
 

@@ -4,6 +4,9 @@
 //!
 //! `browser.click` takes the label of a link or button, and `wait_for_text` a CSS selector and the
 //! expected text. The tests are skipped if there is no browser.
+//!
+//! A rollout changes nodes in *waves*, of which the first is the *canary*. A *promotion* starts
+//! the next wave. A rollout waits for a *held* node, unless the user *excuses* that node.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -124,14 +127,21 @@ fn a_rollout_is_followed_promoted_and_undone() {
         "the buttons stand for the commands"
     );
 
-    // A code links to its explanation.
+    // A reason code, such as `CANARY_PAUSED`, links to its explanation.
     browser.check_layout("overview");
     browser.click("CANARY_PAUSED");
     browser.wait_for_text("main", "kctl explain CANARY_PAUSED");
     browser.check_layout("code");
     browser.open_path("/");
 
-    // Promote the canary. The preview offers the equivalent command for copying.
+    promote_canary(&cluster, &browser, &id);
+    undo_upgrade(&cluster, &browser);
+    assert_audit_page_shows_actions(&cluster, &browser);
+    assert_eq!(browser.take_errors(), [] as [serde_json::Value; 0]);
+}
+
+/// Promotes the canary. The preview offers the equivalent command for copying.
+fn promote_canary(cluster: &Cluster, browser: &Browser, id: &str) {
     browser.click("upgrade shown 1.1.0");
     browser.wait_for_text(".timeline", "enable wave 2 ○ Pending");
     browser.wait_for_text(".evidence", "new 1.1.0");
@@ -153,19 +163,21 @@ fn a_rollout_is_followed_promoted_and_undone() {
     });
 
     assert_eq!(
-        cluster.operation(&id)["phase"],
+        cluster.operation(id)["phase"],
         "Paused",
         "a preview changes nothing"
     );
-    confirm(&browser, "the next step begins", "the canary is fine");
+    confirm(browser, "the next step begins", "the canary is fine");
     browser.wait_for_text(".operation header", "✔ Succeeded");
     assert_eq!(
         cluster.loaded_versions("shown"),
         vec![Some("1.1.0".to_owned()); 3]
     );
     browser.wait_for_text(".log", "promote the canary is fine");
+}
 
-    // Undo the upgrade.
+/// Undoes the upgrade from its page, and waits until clients get the former release.
+fn undo_upgrade(cluster: &Cluster, browser: &Browser) {
     browser.click("undo");
     browser.wait_for_text(
         ".plan",
@@ -173,14 +185,16 @@ fn a_rollout_is_followed_promoted_and_undone() {
     );
     browser.check_layout("undo");
     confirm(
-        &browser,
+        browser,
         "kctl plugin undo shown --to 1 --all-nodes",
         "back again",
     );
     browser.wait_for_text(".operation header", "shown 1.0.0 from 1.1.0 ✔ Succeeded");
     wait_until_served(&cluster.nodes(), Some("1.0.0"));
+}
 
-    // The audit log shows people's actions by default, and the control plane's on request.
+/// The audit log shows people's actions by default, and the control plane's on request.
+fn assert_audit_page_shows_actions(cluster: &Cluster, browser: &Browser) {
     browser.click("Audit");
     browser.wait_for_text("h1", "Audit");
     browser.wait_for_text(".log", "back again");
@@ -193,7 +207,6 @@ fn a_rollout_is_followed_promoted_and_undone() {
     browser.open_path("/audit?by=all&plugin=shown");
     assert!(browser.text(".log").contains("back again"));
     assert!(browser.text(".log").contains("control-plane"));
-    assert_eq!(browser.take_errors(), [] as [serde_json::Value; 0]);
 }
 
 #[test]
@@ -268,11 +281,9 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
 
     // Its chart has counted errors during the aborted upgrade.
     let sums = browser.text(&format!("[data-key='chart-{id}'] .sums"));
-    let during = sums.split_once("during ").unwrap().1;
-    assert!(
-        during.starts_with(|digit| ('1'..='9').contains(&digit)),
-        "{sums}"
-    );
+    let (_, count_during_upgrade) = sums.split_once("during ").unwrap();
+    let is_above_zero = count_during_upgrade.starts_with(|digit| ('1'..='9').contains(&digit));
+    assert!(is_above_zero, "{sums}");
     browser.check_layout("plugin");
 
     // The node's page shows its plugin list and its history, and every list page renders.
@@ -296,7 +307,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         browser.check_layout(page);
     }
 
-    // The preview is the text that kctl prints.
+    // The preview of a removal is the text that `--dry-run` prints.
     browser.open_path("/plugins/moody");
     browser.click("remove");
     browser.wait_for_text(".plan", "Removing will");

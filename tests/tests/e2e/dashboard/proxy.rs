@@ -21,8 +21,8 @@ struct Proxy {
     host: String,
     /// The path of the one-time link.
     link: String,
-    /// The browser's `Cookie` header with its line end; empty before the login.
-    cookie: String,
+    /// The browser's cookie, as `NAME=VALUE`, once it has logged in.
+    cookie: Option<String>,
 }
 
 impl Proxy {
@@ -42,7 +42,7 @@ impl Proxy {
             child,
             host: host.into(),
             link: format!("/{path}"),
-            cookie: String::new(),
+            cookie: None,
         }
     }
 
@@ -53,7 +53,7 @@ impl Proxy {
             .lines()
             .find_map(|line| line.strip_prefix("set-cookie: "))
             .expect(&answer);
-        self.cookie = format!("Cookie: {}\r\n", cookie.split(';').next().unwrap());
+        self.cookie = cookie.split(';').next().map(str::to_owned);
         answer
     }
 
@@ -64,7 +64,10 @@ impl Proxy {
         } else {
             format!("Host: {}\r\n", self.host)
         };
-        let cookie = &self.cookie;
+        let cookie = match &self.cookie {
+            Some(cookie) => format!("Cookie: {cookie}\r\n"),
+            None => String::new(),
+        };
         let length = body.len();
         let mut stream = TcpStream::connect(&self.host).unwrap();
         stream.set_read_timeout(Some(deadline())).unwrap();
@@ -134,7 +137,32 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
     assert!(!page.contains(token.trim()));
     assert!(!login.contains(token.trim()));
 
-    // The proxy rejects foreign host names (DNS rebinding), API writes and cross-site forms.
+    assert_foreign_requests_are_rejected(&proxy);
+
+    // The link works for one browser only.
+    proxy.cookie = None;
+    assert_response(
+        &proxy.get(&proxy.link),
+        "403",
+        "already logged in another browser",
+    );
+
+    // The command fails on a busy port, and with an invalid token.
+    let port = proxy.host.rsplit(':').next().unwrap();
+    cluster
+        .kctl(&["dashboard", "--no-open", "--port", port])
+        .fails_with("ADDRESS_IN_USE");
+    let anonymous = cluster
+        .command(&["dashboard", "--no-open"])
+        .env("KCTL_TOKEN", "none")
+        .output();
+    let anonymous = KctlOutput::from(anonymous.unwrap());
+    assert_ne!(anonymous.code, 0, "{anonymous:?}");
+    assert!(anonymous.stdout.is_empty(), "{anonymous:?}");
+}
+
+/// The proxy rejects foreign host names (DNS rebinding), API writes and cross-site forms.
+fn assert_foreign_requests_are_rejected(proxy: &Proxy) {
     assert_response(
         &proxy.request("GET /", "Host: localhost:1\r\n", ""),
         "200",
@@ -173,27 +201,6 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
     let response = post("Origin: null\r\nSec-Fetch-Site: same-origin");
     assert!(response.contains("content-type: text/html"), "{response}");
     assert!(!response.contains("set-cookie"), "{response}");
-
-    // The link works for one browser only.
-    proxy.cookie.clear();
-    assert_response(
-        &proxy.get(&proxy.link),
-        "403",
-        "already logged in another browser",
-    );
-
-    // The command fails on a busy port, and with an invalid token.
-    let port = proxy.host.rsplit(':').next().unwrap();
-    cluster
-        .kctl(&["dashboard", "--no-open", "--port", port])
-        .fails_with("ADDRESS_IN_USE");
-    let anonymous = cluster
-        .command(&["dashboard", "--no-open"])
-        .env("KCTL_TOKEN", "none")
-        .output();
-    let anonymous = KctlOutput::from(anonymous.unwrap());
-    assert_ne!(anonymous.code, 0, "{anonymous:?}");
-    assert!(anonymous.stdout.is_empty(), "{anonymous:?}");
 }
 
 #[test]
@@ -210,6 +217,7 @@ fn events_stream_and_another_member_takes_over() {
         lines
     };
 
+    // After the leader is killed, the proxy gets its pages from another member.
     let stream = open_event_stream(&proxy);
     kill(&leader["pid"]);
     assert_response(&proxy.get("/"), "200", "<html");

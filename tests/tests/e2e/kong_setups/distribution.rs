@@ -110,6 +110,8 @@ fn add_modules_to_kong(cluster: &Cluster, node: &Value, modules: &[&str]) {
         fs::write(file, "return {}").unwrap();
     }
 
+    // Replace the node's `kong` with a script that sets `LUA_PATH`. The script runs kctl under the
+    // name `kong-VERSION`, which makes kctl act as that version of Kong.
     let kong = root.join(format!("kong-{VERSION}"));
     let script = root.join("script");
     std::os::unix::fs::symlink(kctl_binary(), &kong).unwrap();
@@ -182,7 +184,8 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
     dry_run_install("brings", "", &[&write_library("resty.kafka.more")]).ok();
     dry_run_install(PAID_PLUGIN, "", &[]).fails_with("PLUGIN_BUNDLED");
 
-    // The leader checks too, whatever Kong the command assumes.
+    // With `--kong 3.9`, the command assumes a Kong without that module. The control plane knows
+    // the node's real modules, and still rejects the install.
     let source = plugins::working(cluster.temp(), "brings", "1.0.0");
     let args = [
         "plugin",

@@ -1,6 +1,8 @@
 //! Kong's hybrid mode: a control plane and its data planes, in one group and in two.
 //!
-//! In this file, "control plane" means the Kong with that role, not kctl's members.
+//! In this file, "control plane" means the Kong with that role, not kctl's members. A *group* is
+//! a set of nodes that kctl changes together. A *revision* is one version of the plugin
+//! configurations that kctl manages; it is applied only when the data planes run it.
 
 use std::fs;
 
@@ -27,14 +29,19 @@ fn cluster_address(control: &Value) -> &str {
 }
 
 /// Paths of the certificate and the key that all nodes of a hybrid cluster share.
-type CertificateFiles = [String; 2];
+pub struct CertificateFiles {
+    cert: String,
+    key: String,
+}
 
 fn generate_certificate(cluster: &Cluster, node: &Value) -> CertificateFiles {
-    let certificate =
-        ["cluster.crt", "cluster.key"].map(|file| cluster.temp().join(file).display().to_string());
+    let certificate = CertificateFiles {
+        cert: cluster.temp().join("cluster.crt").display().to_string(),
+        key: cluster.temp().join("cluster.key").display().to_string(),
+    };
     let kong_output = run_kong(
         node,
-        &["hybrid", "gen_cert", &certificate[0], &certificate[1]],
+        &["hybrid", "gen_cert", &certificate.cert, &certificate.key],
     );
     assert!(
         kong_output.contains("Successfully generated"),
@@ -57,11 +64,15 @@ pub fn make_control_plane(cluster: &Cluster, node: &Value) -> CertificateFiles {
     certificate
 }
 
-fn certificate_settings([certificate, key]: &CertificateFiles) -> [(&str, &str); 2] {
-    [("cluster_cert", certificate), ("cluster_cert_key", key)]
+fn certificate_settings(files: &CertificateFiles) -> [(&str, &str); 2] {
+    [
+        ("cluster_cert", files.cert.as_str()),
+        ("cluster_cert_key", files.key.as_str()),
+    ]
 }
 
-/// Restarts the node's Kong as a data plane of `control`.
+/// Restarts the node's Kong as a data plane of `control`. Only the field `proxy` of `control` is
+/// read, so a test can pass any address in that form.
 pub fn make_data_plane(
     node: &Value,
     control: &Value,
@@ -220,24 +231,8 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
     let certificate = make_control_plane(&cluster, &control);
 
     // The control plane is in the group `default`, and two data planes are in `edge`.
-    let nodes_and_agents = ["edge-1", "edge-2"].map(|id| {
-        let (home, config) = new_node_in(&cluster, id, "edge");
-        let conf = home.join("kong.conf");
-        let conf_text = fs::read_to_string(&conf).unwrap();
-        let proxy = conf_text
-            .lines()
-            .find_map(|line| line.strip_prefix("proxy_listen = "))
-            .unwrap();
-        let node = json!({
-            "id": id,
-            "kong": control["kong"],
-            "conf": conf,
-            "prefix": home.join("prefix"),
-            "proxy": format!("http://{proxy}"),
-        });
-        make_data_plane(&node, &control, &certificate, &[]);
-        (node, Daemon::agent(&config))
-    });
+    let nodes_and_agents =
+        ["edge-1", "edge-2"].map(|id| start_edge_node(&cluster, id, &control, &certificate));
     let edge_nodes = nodes_and_agents.each_ref().map(|(node, _)| node.clone());
     wait_for_data_planes(&control, 2);
     let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
@@ -304,10 +299,11 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
         .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
 
-    // Where kctl can scan for configurations itself, it accepts no confirmation.
+    // With `--configs-gone`, the user confirms that Kong has no configuration of the plugin. kctl
+    // rejects the flag while it can check that itself.
     change("remove", &["--configs-gone"]).fails_with("leave --configs-gone out");
 
-    // On a lone data plane it cannot, so every form of removal asks for `--configs-gone`.
+    // On a data plane alone, kctl cannot check. So every form of removal asks for the flag.
     let absent_control_plane =
         json!({ "proxy": format!("http://127.0.0.1:{}", ports::reserve(1).unwrap()[0]) });
     make_data_plane(
@@ -339,6 +335,31 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
     assert!(!cluster.plugins_directive(&node).contains("golden"));
     assert_contains(&cluster.json(&["audit"]).to_string(), "--configs-gone");
     assert_contains(&change("undo", &[]).ok(), "upload schema.lua");
+}
+
+/// Adds a data plane of `control` to the group `edge`. Returns the node and its agent.
+fn start_edge_node(
+    cluster: &Cluster,
+    id: &str,
+    control: &Value,
+    certificate: &CertificateFiles,
+) -> (Value, Daemon) {
+    let (home, config) = new_node_in(cluster, id, "edge");
+    let conf = home.join("kong.conf");
+    let conf_text = fs::read_to_string(&conf).unwrap();
+    let proxy = conf_text
+        .lines()
+        .find_map(|line| line.strip_prefix("proxy_listen = "))
+        .unwrap();
+    let node = json!({
+        "id": id,
+        "kong": control["kong"],
+        "conf": conf,
+        "prefix": home.join("prefix"),
+        "proxy": format!("http://{proxy}"),
+    });
+    make_data_plane(&node, control, certificate, &[]);
+    (node, Daemon::agent(&config))
 }
 
 /// Starts a control plane, and a data plane that reaches it through a relay that tests can cut.
@@ -383,7 +404,8 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
         &std::path::Path::new(str_field(&control, "conf")).with_file_name("agent.toml"),
     );
 
-    // Data planes never get a disabled plugin, so this waits only for the revision before.
+    // Data planes never get a disabled plugin. So if this change waits, the new agent must still
+    // be waiting for the revision with key-auth.
     let output = until("the new agent", || {
         let output = cluster.kctl(&[
             "config",

@@ -1,4 +1,7 @@
 //! kctl can deliver a fix to a Kong that is down because a plugin keeps it from starting.
+//!
+//! The tests simulate an upgrade of Kong with a marker file for each node. An *outdated* release
+//! throws on a node that has the marker, and a *fix* is a release that loads there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -155,7 +158,7 @@ fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
     cluster.kctl(&["operation", "abort", &id]);
     assert_eq!(cluster.wait_until_ended(&id)["phase"], "Aborted");
 
-    // Only the upgraded node keeps the fix.
+    // kong-1 keeps the fix, because it could not start with 1.0.0. The others roll back.
     assert_starts_with_version(&cluster, &nodes[0], "2.0.0");
     assert_starts_with_version(&cluster, &nodes[1], "1.0.0");
     assert_eq!(

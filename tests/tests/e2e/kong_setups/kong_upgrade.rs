@@ -33,7 +33,7 @@ fn write(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-/// Lists a plugin in the node's kong.conf, as a person would. Returns its handler.
+/// Lists a plugin in the node's kong.conf, as a person would. Returns the path of its handler.
 fn install_by_hand(
     cluster: &Cluster,
     node: &Value,
@@ -75,7 +75,8 @@ fn replace_kong_executable(cluster: &Cluster, version: &str) {
     // The stand-in takes its version from the name of its executable.
     let kong = tree.join(format!("kong-{version}"));
     let script = tree.join("script");
-    let _exists = symlink(kctl_binary(), &kong);
+    // The link exists already if this version was installed before.
+    let _ = symlink(kctl_binary(), &kong);
     write(
         &script,
         &format!("#!/bin/sh\nexec {} \"$@\"\n", kong.display()),
@@ -121,6 +122,14 @@ fn summarize(report: &Value) -> String {
 
 #[test]
 fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
+    struct Case<'a> {
+        name: &'a str,
+        /// Lua code in the plugin's handler.
+        code: &'a str,
+        /// The path and text of a module that is packed with the plugin.
+        own_module: Option<(&'a str, &'a str)>,
+    }
+
     let Some(cluster) = start_kong_3_4_cluster(1) else {
         return;
     };
@@ -129,8 +138,7 @@ fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
     };
     assert!(lint(&[]).ok().starts_with("✔ no plugins"));
 
-    // Install a plugin for each way to depend on the old Kong: its name, its code, and a module
-    // that it brings.
+    // Install one plugin outside kctl, and with kctl one for each way to depend on the old Kong.
     install_by_hand(&cluster, &cluster.nodes()[0], "", &[]);
     let fallback = format!(
         "if not pcall(require, 'kong.observability.tracing.propagation') \
@@ -140,32 +148,55 @@ fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
         |module: &str| format!("function Handler:log() require '{module}' end");
     let mut sources = Vec::new();
 
-    for (name, code, own_module) in [
-        ("at-load", REQUIRE_OLD_MODULE, None),
-        (
-            "later",
-            &require_in_log_phase("kong.tracing.propagation"),
-            None,
-        ),
-        (
-            "guarded",
-            "pcall(require, 'kong.tracing.propagation')",
-            None,
-        ),
-        ("both", &fallback, None),
-        ("redirect", "", None),
-        (
-            "brings",
-            "require 'resty.ljsonschema'",
-            Some(("resty/ljsonschema.lua", "return {}")),
-        ),
-        (
-            "extra",
-            "require 'acme.trace'",
-            Some(("acme/trace.lua", REQUIRE_OLD_MODULE)),
-        ),
-        ("borrows", &require_in_log_phase("acme.trace"), None),
-    ] {
+    let cases = [
+        Case {
+            name: "at-load",
+            code: REQUIRE_OLD_MODULE,
+            own_module: None,
+        },
+        Case {
+            name: "later",
+            code: &require_in_log_phase("kong.tracing.propagation"),
+            own_module: None,
+        },
+        Case {
+            name: "guarded",
+            code: "pcall(require, 'kong.tracing.propagation')",
+            own_module: None,
+        },
+        Case {
+            name: "both",
+            code: &fallback,
+            own_module: None,
+        },
+        // Kong 3.9 bundles a plugin of this name, and has the module that the next one brings.
+        Case {
+            name: "redirect",
+            code: "",
+            own_module: None,
+        },
+        Case {
+            name: "brings",
+            code: "require 'resty.ljsonschema'",
+            own_module: Some(("resty/ljsonschema.lua", "return {}")),
+        },
+        Case {
+            name: "extra",
+            code: "require 'acme.trace'",
+            own_module: Some(("acme/trace.lua", REQUIRE_OLD_MODULE)),
+        },
+        Case {
+            name: "borrows",
+            code: &require_in_log_phase("acme.trace"),
+            own_module: None,
+        },
+    ];
+    for Case {
+        name,
+        code,
+        own_module,
+    } in cases
+    {
         let root = plugins::with_code(cluster.temp(), name, "1.0.0", code);
         if let Some((path, text)) = own_module {
             write(&root.join(path), text);

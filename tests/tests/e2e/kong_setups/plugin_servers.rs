@@ -113,26 +113,31 @@ impl NodeWithServer {
             .collect()
     }
 
-    /// Checks that Kong was reloaded `reloads` times in all, and that only its start and these
-    /// reloads started a server.
+    /// Checks that Kong was reloaded `reloads` times, and started one server at first and one
+    /// for each reload. Waits until only the newest runs, and marks the reloads as finished.
     #[track_caller]
-    fn assert_reloads(&self, reloads: usize) {
+    fn finish_reloads(&self, reloads: usize) {
         assert_eq!(self.reloads(), reloads);
         let is_running =
             |pid: &u32| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
         until("the newest server to take over", || {
             let servers = self.started_server_pids();
             assert!(servers.len() <= reloads + 1, "{servers:?}");
-            let is_alone =
-                servers.len() == reloads + 1 && !servers[..reloads].iter().any(is_running);
-            (is_alone && probe_statuses(&self.node) == EXPECTED_STATUSES).then_some(())
+            if servers.len() <= reloads {
+                return None;
+            }
+            let former_servers = &servers[..reloads];
+            if former_servers.iter().any(is_running) {
+                return None;
+            }
+            (probe_statuses(&self.node) == EXPECTED_STATUSES).then_some(())
         });
         self.finished_reloads.store(reloads, Ordering::SeqCst);
     }
 
-    /// Runs `work` under traffic. Returns the wrong answers, except those while a reload replaces
-    /// the server, as any reload does.
-    fn wrong_answers(&self, work: impl FnOnce()) -> Vec<[u16; 2]> {
+    /// Runs `work` while a client probes the route, and returns the statuses of each wrong probe.
+    /// Ignores probes during a reload, because Kong itself replaces the server then.
+    fn wrong_answers_during(&self, work: impl FnOnce()) -> Vec<[u16; 2]> {
         std::thread::scope(|scope| {
             // The client runs until the sender is dropped, which also happens on a panic.
             let (stop_sender, stop_receiver) = channel::<()>();
@@ -179,7 +184,7 @@ fn assert_changes_leave_the_server_alone(version: &str) {
     let id = str_field(&fixture.node, "id");
     let release = |version: &str| -> PathBuf { plugins::working(cluster.temp(), "hello", version) };
 
-    let wrong_answers = fixture.wrong_answers(|| {
+    let wrong_answers = fixture.wrong_answers_during(|| {
         // The status, the doctor, an adoption and a failed preflight start no server.
         let status = fixture.wait_for_status("EXTERNAL PLUGINS");
         assert!(status.contains("go-auth"), "{status}");
@@ -194,15 +199,15 @@ fn assert_changes_leave_the_server_alone(version: &str) {
         cluster
             .install_without_lint(&broken)
             .fails_with("INIT_WORKER_FAILED");
-        fixture.assert_reloads(0);
+        fixture.finish_reloads(0);
 
         // Each change reloads once, which replaces the server once.
         cluster.install(&release("1.0.0")).ok();
-        fixture.assert_reloads(1);
+        fixture.finish_reloads(1);
         cluster.install(&release("2.0.0")).ok();
-        fixture.assert_reloads(2);
+        fixture.finish_reloads(2);
         cluster.remove("hello").ok();
-        fixture.assert_reloads(3);
+        fixture.finish_reloads(3);
         fixture.wait_for_status("Nothing needs attention");
     });
     assert!(wrong_answers.is_empty(), "{wrong_answers:?}");

@@ -90,7 +90,7 @@ fn every_change_has_one_record_and_tampering_is_detected() {
     assert_eq!(actor_of("operation.finish"), Some("control-plane"));
     assert_eq!(actor_of("member.configure"), Some("control-plane"));
 
-    // The log can be filtered.
+    // The log can be filtered by operation and by plugin.
     let operation_records = cluster.json(&["audit", "--operation", &operation]);
     assert!(
         operation_records
@@ -104,10 +104,15 @@ fn every_change_has_one_record_and_tampering_is_detected() {
         serde_json::json!([])
     );
 
-    // The chain is the same on every member, also after all members were killed.
+    assert_chain_survives_killing_all_members(&cluster);
+    assert_tampered_export_is_rejected(&cluster, install);
+}
+
+/// The chain is the same on every member, also after all members were killed.
+fn assert_chain_survives_killing_all_members(cluster: &Cluster) {
     let members = cluster.members();
     let before = until("all members to agree", || {
-        common_chain_head(&cluster, &members)
+        common_chain_head(cluster, &members)
     });
     let output = cluster.kctl(&["audit", "verify"]);
     assert_eq!(output.code, 0, "{output:?}");
@@ -117,13 +122,15 @@ fn every_change_has_one_record_and_tampering_is_detected() {
         kill(&member["pid"]);
     }
     let after = until("all members to be back", || {
-        common_chain_head(&cluster, &members)
+        common_chain_head(cluster, &members)
     });
     assert!(after.record_count >= before.record_count);
+}
 
-    // An export can be verified, and a changed or missing record breaks its chain.
+/// An export can be verified. Changing or deleting the record `install` breaks its chain.
+fn assert_tampered_export_is_rejected(cluster: &Cluster, install: &Value) {
     let export = cluster.kctl(&["audit", "-o", "jsonl"]);
-    let file = root.join("audit.jsonl");
+    let file = cluster.temp().join("audit.jsonl");
     let verify = |text: &str| {
         std::fs::write(&file, text).unwrap();
         cluster.kctl(&["audit", "verify", "--file", file.to_str().unwrap()])

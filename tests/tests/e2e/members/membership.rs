@@ -90,7 +90,7 @@ fn add_fourth_member(cluster: &Cluster) -> (Daemon, String) {
         "it became a voter with only {artifact_count} artifacts"
     );
 
-    // A new leader knows this only after it has asked the members.
+    // A new leader knows which artifacts a member lacks only after it has asked that member.
     let fourth = until("the leader to know the fourth member's artifacts", || {
         member(cluster, 4).filter(|fourth| fourth["artifacts_missing"].is_u64())
     });
@@ -137,7 +137,7 @@ fn assert_removed_member_stays_down(cluster: &Cluster, id: u64) {
     );
 }
 
-/// I18: a member id is never reused, not even by a member with an empty store.
+/// A member id is never reused, not even by a member with an empty store.
 fn assert_id_cannot_be_reused(cluster: &Cluster, id: u64) {
     let config = cluster.configure_joining_member(id, "");
     let _impostor = Daemon::member(&config.path);
@@ -211,7 +211,7 @@ fn a_founder_that_lost_its_data_ends_and_is_replaced() {
     stop(&founder["pid"]);
     std::fs::remove_dir_all(founder["data_dir"].as_str().unwrap()).unwrap();
 
-    // It refuses to start empty under its old id, and names the way out.
+    // It refuses to start empty under its old id, and logs the command that removes it.
     let mut restarted_member = Daemon::member(&cluster.member_config(id));
     assert_eq!(
         until("the member to end", || restarted_member.try_exit_code()),
@@ -262,7 +262,8 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
     cluster.remove("kept").ok();
     let before = snapshot_nodes(&cluster);
 
-    // The restored cluster has a new epoch, so the nodes follow it only after an approval.
+    // The restored cluster has a new epoch, the number that tells it from the original. So the
+    // nodes follow it only after an approval.
     let config = kill_member_and_restore(&cluster, &backup_file);
     let _restored_member = Daemon::member(&config);
     wait_until_nodes_are_rejected(&cluster);
@@ -377,7 +378,7 @@ fn kill_member_and_restore(cluster: &Cluster, file: &Path) -> PathBuf {
         "{report}"
     );
 
-    // So is a second restore into the same directory.
+    // A second restore into the same directory is rejected.
     let output = cluster.kctl(&restore);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(output.stderr.contains("RESTORE_NOT_EMPTY"), "{output:?}");
@@ -431,7 +432,8 @@ fn approve_nodes(cluster: &Cluster) {
             .unwrap_or_default()
     };
 
-    // Plugins that differ from the backup are held as they are.
+    // A plugin that differs from the backup is `held`: the agent does not change it. A plugin
+    // that the backup does not know is reported as unmanaged.
     for node in cluster.nodes() {
         let status = until("the node to follow the restored cluster", || {
             let status = get_node(cluster, node["id"].as_str().unwrap())?;

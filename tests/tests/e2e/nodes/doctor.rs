@@ -88,60 +88,76 @@ fn an_unused_plugin_without_files_is_removed_from_the_list() {
 
 #[test]
 fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
-    // The expected finding, handler.lua and schema.lua.
-    let cases: [(&str, Option<&str>, Option<&str>); 8] = [
-        (
-            "NO_SCHEMA",
-            Some("return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
-            None,
-        ),
-        (
-            "PLUGIN_SYNTAX_ERROR",
-            Some("local H = { PRIORITY = 1\nfunction H:access() end\nreturn H"),
-            Some(SCHEMA),
-        ),
-        (
-            "MISSING_DEPENDENCY",
-            Some("require \"resty.nowhere\"\nreturn { PRIORITY = 1, VERSION = \"1.0.0\" }"),
-            Some(SCHEMA),
-        ),
-        (
-            "OLD_STYLE_PLUGIN",
-            Some(
+    struct Case<'a> {
+        /// The expected first finding.
+        code: &'a str,
+        handler: Option<&'a str>,
+        /// `None` leaves the file out.
+        schema: Option<&'a str>,
+    }
+
+    let cases = [
+        Case {
+            code: "NO_SCHEMA",
+            handler: Some("return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
+            schema: None,
+        },
+        Case {
+            code: "PLUGIN_SYNTAX_ERROR",
+            handler: Some("local H = { PRIORITY = 1\nfunction H:access() end\nreturn H"),
+            schema: Some(SCHEMA),
+        },
+        Case {
+            code: "MISSING_DEPENDENCY",
+            handler: Some(
+                "require \"resty.nowhere\"\nreturn { PRIORITY = 1, VERSION = \"1.0.0\" }",
+            ),
+            schema: Some(SCHEMA),
+        },
+        Case {
+            code: "OLD_STYLE_PLUGIN",
+            handler: Some(
                 "local Base = require \"kong.plugins.base_plugin\"\n\
                  local H = Base:extend()\n\
                  return H",
             ),
-            Some("return { no_consumer = true, fields = { key = { type = \"string\" } } }"),
-        ),
-        (
-            "BAD_PRIORITY",
-            Some("return { PRIORITY = \"high\", VERSION = \"1.0.0\" }"),
-            Some(SCHEMA),
-        ),
-        (
-            "BAD_VERSION",
-            Some("return { PRIORITY = 1, VERSION = \"1.2.3.4\" }"),
-            Some(SCHEMA),
-        ),
-        (
-            "BAD_SCHEMA",
-            Some("return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
-            Some("return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }"),
-        ),
-        (
-            "INIT_WORKER_FAILED",
-            Some(
+            schema: Some("return { no_consumer = true, fields = { key = { type = \"string\" } } }"),
+        },
+        Case {
+            code: "BAD_PRIORITY",
+            handler: Some("return { PRIORITY = \"high\", VERSION = \"1.0.0\" }"),
+            schema: Some(SCHEMA),
+        },
+        Case {
+            code: "BAD_VERSION",
+            handler: Some("return { PRIORITY = 1, VERSION = \"1.2.3.4\" }"),
+            schema: Some(SCHEMA),
+        },
+        Case {
+            code: "BAD_SCHEMA",
+            handler: Some("return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
+            schema: Some(
+                "return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }",
+            ),
+        },
+        Case {
+            code: "INIT_WORKER_FAILED",
+            handler: Some(
                 "local H = { PRIORITY = 1, VERSION = \"1.0.0\" }\n\
                  function H:init_worker() error(\"boom\") end\n\
                  return H",
             ),
-            Some(SCHEMA),
-        ),
+            schema: Some(SCHEMA),
+        },
     ];
     let node = node_with_plugins("plugins = bundled,bad", &["bad"]);
 
-    for (code, handler, schema) in cases {
+    for Case {
+        code,
+        handler,
+        schema,
+    } in cases
+    {
         fs::remove_dir_all(plugin_dir(&node, "bad")).unwrap();
         fs::create_dir_all(plugin_dir(&node, "bad")).unwrap();
         for (file, text) in [("handler.lua", handler), ("schema.lua", schema)] {
@@ -173,7 +189,7 @@ fn files_that_workers_cannot_read_are_made_readable() {
     set_mode(plugin_dir(&node, "foo"), 0o700);
     let (exit_status, report) = doctor(&node, &[]);
 
-    // The stand-in's workers run as the user who started them.
+    // The stand-in's workers run as root here, so the doctor finds nothing until Kong is stopped.
     if exit_status == 0 {
         assert!(std::env::var_os("KCTL_TEST_KONG").is_none(), "{report:#}");
         node.stop();
@@ -202,24 +218,62 @@ fn files_that_workers_cannot_read_are_made_readable() {
 
 #[test]
 fn miswritten_lines_of_kong_conf_are_corrected() {
-    for (code, line, is_fixed_without_consent) in [
-        ("CONF_KEY_UNKNOWN", "plugin = bundled,foo", true),
-        ("CONF_KEY_UNKNOWN", "plugins: bundled,foo", true),
-        ("PLUGINS_QUOTED", "plugins = \"bundled,foo\"", true),
-        ("PLUGINS_MALFORMED", "plugins = bundled foo", true),
-        (
-            "PLUGINS_MALFORMED",
-            "plugins = [\n  bundled,\n  foo\n]",
-            true,
-        ),
-        ("CONF_SECTION", "[kong]\nplugins = bundled,foo", false),
-        (
-            "CONF_KEY_TWICE",
-            "plugins = bundled,foo\nplugins = bundled",
-            false,
-        ),
-        ("PLUGINS_EMPTY", "plugins =", false),
-    ] {
+    struct Case<'a> {
+        /// The expected first finding.
+        code: &'a str,
+        /// The text that replaces the correct `plugins` line.
+        line: &'a str,
+        is_fixed_without_consent: bool,
+    }
+
+    let cases = [
+        Case {
+            code: "CONF_KEY_UNKNOWN",
+            line: "plugin = bundled,foo",
+            is_fixed_without_consent: true,
+        },
+        Case {
+            code: "CONF_KEY_UNKNOWN",
+            line: "plugins: bundled,foo",
+            is_fixed_without_consent: true,
+        },
+        Case {
+            code: "PLUGINS_QUOTED",
+            line: "plugins = \"bundled,foo\"",
+            is_fixed_without_consent: true,
+        },
+        Case {
+            code: "PLUGINS_MALFORMED",
+            line: "plugins = bundled foo",
+            is_fixed_without_consent: true,
+        },
+        Case {
+            code: "PLUGINS_MALFORMED",
+            line: "plugins = [\n  bundled,\n  foo\n]",
+            is_fixed_without_consent: true,
+        },
+        Case {
+            code: "CONF_SECTION",
+            line: "[kong]\nplugins = bundled,foo",
+            is_fixed_without_consent: false,
+        },
+        Case {
+            code: "CONF_KEY_TWICE",
+            line: "plugins = bundled,foo\nplugins = bundled",
+            is_fixed_without_consent: false,
+        },
+        Case {
+            code: "PLUGINS_EMPTY",
+            line: "plugins =",
+            is_fixed_without_consent: false,
+        },
+    ];
+    for Case {
+        code,
+        line,
+        is_fixed_without_consent,
+    } in cases
+    {
         let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
         node.start();
         configure_plugin(&node, "foo");

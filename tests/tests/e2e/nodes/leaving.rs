@@ -1,4 +1,7 @@
 //! `kctl node decommission` of a node whose plugins are in use: `--keep-plugins` and `--cancel`.
+//!
+//! A decommission takes a node out of the cluster. By default it first removes kctl's plugins from
+//! the node, so it waits while Kong still has a configuration of one.
 
 use std::fs;
 
@@ -19,7 +22,7 @@ use crate::fixtures::output::assert_contains;
 /// Starts two nodes that run the plugin `used` on a route, and the route's upstream.
 ///
 /// The upstream must answer. Otherwise kctl would compare its 502s with the 404s from before the
-/// route existed, and take them for harm.
+/// route existed, and blame the next release for the errors.
 fn start_with_plugin_in_use() -> (Cluster, WebServer) {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     cluster
@@ -57,7 +60,8 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
         .ok();
     assert!(stdout.contains("on 1/1 node "), "{stdout}");
 
-    // A boot gate that the owner has left in place does not wait for the cluster.
+    // The machine may still run the boot gate, `sync --once`, before Kong starts. That command
+    // must neither wait for the cluster nor change kong.conf.
     stop(&node["agent_pid"]);
     stop_kong(&node);
     let conf = fs::read_to_string(str_field(&node, "conf")).unwrap();

@@ -304,7 +304,11 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
         3
     );
 
-    // The REST API has the same history.
+    assert_rest_api_has_history(&cluster);
+}
+
+/// The REST API has the same three revisions: the install, the removal and the undo.
+fn assert_rest_api_has_history(cluster: &Cluster) {
     let http = cluster.leader()["http"].as_str().unwrap().to_owned();
     let (code, history) = cluster
         .page(&format!("{http}/api/v1/plugins/golden/history"))

@@ -96,10 +96,12 @@ fn the_enabled_nodes_never_dip_during_an_upgrade_and_it_is_counted_once() {
             for page in &pages {
                 assert_eq!(sum_samples(page, ENABLED), Some(3), "{page}");
             }
-            let has_paused = pages[0].contains("_PAUSED");
-            let has_ended = sum_samples(&pages[0], "kctl_operations{") == Some(0);
-            (sum_samples(&pages[0], ENABLED_NEW_VERSION) == Some(wave) && (has_paused || has_ended))
-                .then_some(())
+            let [leader_page, _] = &pages;
+            let has_paused = leader_page.contains("_PAUSED");
+            let has_ended = sum_samples(leader_page, "kctl_operations{") == Some(0);
+            // Each wave upgrades one more node.
+            let is_wave_enabled = sum_samples(leader_page, ENABLED_NEW_VERSION) == Some(wave);
+            (is_wave_enabled && (has_paused || has_ended)).then_some(())
         });
         if wave < 3 {
             cluster
@@ -236,6 +238,7 @@ fn assert_metrics_match_docs_and_rules(page: &str) {
     }
 }
 
+/// Checks that the command succeeds. Marks the test as skipped if promtool cannot run.
 fn run_promtool(command: &mut Command) {
     match command.output() {
         Ok(output) => drop(KctlOutput::from(output).ok()),

@@ -1,4 +1,5 @@
-//! The webhook gets operations that end or stall, and its secrets stay out of the logs.
+//! The leader posts an event to a webhook when an operation ends, or *stalls* by waiting too long.
+//! The webhook's URL and headers can hold secrets, which must stay out of the logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,7 +20,7 @@ use super::start_install;
 
 const SECRET: &str = "opensesame";
 
-/// A receiver that answers with these statuses, and then with 200.
+/// An HTTP server that records the events.
 struct WebhookReceiver {
     url: String,
     /// The head and the body of each request.
@@ -27,6 +28,7 @@ struct WebhookReceiver {
 }
 
 impl WebhookReceiver {
+    /// The server answers its first requests with `statuses`, and later ones with 200.
     fn start(statuses: &'static [u16]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/{SECRET}", listener.local_addr().unwrap());
@@ -58,8 +60,12 @@ impl WebhookReceiver {
         Self { url, requests }
     }
 
+    fn next_event(&self) -> Value {
+        self.next_event_matching(|_| true)
+    }
+
     /// The next event that `is_wanted` accepts.
-    fn next_event(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    fn next_event_matching(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let (head, body) = self.requests.recv_timeout(deadline()).unwrap();
             assert!(head.starts_with(&format!("POST /{SECRET} ")), "{head}");
@@ -108,6 +114,8 @@ fn each_event_arrives_once_although_the_leader_changes() {
     // Kills and restarts the leader, waits for an election, and returns the old leader's log.
     let mut kill_leader = || {
         let id = cluster.leader_id();
+
+        // Dropping the `Daemon` kills its process.
         let log = members.remove(&id).unwrap().read_log();
         members.insert(id, start(id));
         cluster.leader_id();
@@ -116,12 +124,13 @@ fn each_event_arrives_once_although_the_leader_changes() {
     // Wait for the first election.
     cluster.leader_id();
 
-    // The earlier install is replayed from the log, but not reported. A 503 is retried.
+    // Make an install stall by holding its group. That is the first event: the members replay the
+    // earlier install from their Raft log, but do not report it.
     cluster
         .kctl(&["group", "hold", "default", "-m", "<!channel>"])
         .ok();
     let first = start_install(&cluster, &plugins::working(root, "first", "1.0.0"), &[]);
-    let stall_event = hook.next_event(|_| true);
+    let stall_event = hook.next_event();
     assert_event(&stall_event, "operation.stalled", &first);
 
     let message = str_field(&stall_event, "text");
@@ -131,28 +140,33 @@ fn each_event_arrives_once_although_the_leader_changes() {
     );
     // The hold's reason is escaped, so that a chat does not take it for a mention.
     assert!(message.contains("&lt;!channel&gt;"), "{message}");
-    assert_eq!(hook.next_event(|_| true), stall_event);
+
+    // The receiver answered 503, so the same event comes again.
+    assert_eq!(hook.next_event(), stall_event);
 
     // A 404 is not retried: the leader drops the event, and logs that without the secret.
     let second = start_install(&cluster, &plugins::working(root, "second", "1.0.0"), &[]);
-    assert_event(&hook.next_event(|_| true), "operation.stalled", &second);
+    assert_event(&hook.next_event(), "operation.stalled", &second);
     let dropped = [(r#"kctl_webhook_events_total{outcome="dropped"}"#, 1)];
     wait_for_metrics(&cluster, &cluster.leader(), &dropped);
     let log = kill_leader();
     assert!(log.contains("404 Not Found"), "{log}");
     assert!(!log.contains(SECRET), "{log}");
 
-    // A member ignores operations that end before it has replayed its log.
+    // Wait for the restarted member, which ignores operations that end while it replays its log.
     cluster.settle();
 
     // Skip other events from here on: on a slow machine, any step may stall for a second.
     cluster.kctl(&["group", "unhold", "default"]).ok();
     let is_end = |event: &Value| event["event"] == "operation.ended";
-    let ended_ids = [hook.next_event(is_end), hook.next_event(is_end)]
-        .map(|event| str_field(&event["operation"], "id").to_owned());
+    let ended_ids = [
+        hook.next_event_matching(is_end),
+        hook.next_event_matching(is_end),
+    ]
+    .map(|event| str_field(&event["operation"], "id").to_owned());
     assert_eq!(BTreeSet::from(ended_ids), BTreeSet::from([first, second]));
 
-    // The next leader does not repeat them, if it saw them end while it was a follower.
+    // The next leader does not repeat these events, if it saw the operations end as a follower.
     for member in cluster.members() {
         wait_for_metrics(&cluster, &member, &[("kctl_operations_ended_total", 2)]);
     }
@@ -162,7 +176,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
         &plugins::broken_init_worker(root, "broken", "1.0.0"),
         &[],
     );
-    let end_event = hook.next_event(is_end);
+    let end_event = hook.next_event_matching(is_end);
     assert_event(&end_event, "operation.ended", &broken);
 
     let message = str_field(&end_event, "text");

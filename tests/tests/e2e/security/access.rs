@@ -185,7 +185,8 @@ async fn gets_access(caller: &Caller, member: &serde_json::Value, rule: &AccessR
     let url = format!("{}{path}", member["http"].as_str().unwrap());
     let answer = status(&caller.dialer, caller.token.as_deref(), method, &url).await;
 
-    // A form without a session is refused even for a caller who has the right.
+    // A POST route is a form of the dashboard, which also needs a browser session. This request has
+    // none, so a refusal says nothing about a caller who should have access.
     let is_allowed_form = method == "POST" && should_have_access(rule, caller);
     ![401, 403].contains(&answer) || is_allowed_form
 }
@@ -330,7 +331,11 @@ fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
         Err(Code::CERTIFICATE_FOREIGN)
     );
 
-    // A token may be truncated, unknown, meant for joining, or revoked.
+    assert_invalid_tokens_are_denied(&cluster);
+}
+
+/// Tries tokens that are truncated, unknown, meant for joining, or revoked.
+fn assert_invalid_tokens_are_denied(cluster: &Cluster) {
     let assert_token_is_denied = |token: &str, code: &str| {
         let output = cluster
             .command(&["status"])
@@ -362,7 +367,36 @@ fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
 fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
     let cluster = Cluster::start(1, 1);
 
-    // Follow the event stream with a viewer's token, and revoke that after the first event.
+    assert_revocation_ends_stream(&cluster);
+
+    // An operator of another group cannot install here.
+    let group_token = create_token(&cluster, &["--role", "operator", "--group", "elsewhere"]);
+    let source = plugins::working(cluster.temp(), "limited", "1.0.0");
+    let install = ["plugin", "install", source.to_str().unwrap(), "--all-nodes"];
+    let output = cluster
+        .command(&install)
+        .env("KCTL_TOKEN", &group_token)
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("GROUP_NOT_ALLOWED"),
+        "{output:?}"
+    );
+
+    assert_group_admin_cannot_back_up(&cluster);
+
+    // An operator of this group can install.
+    let group_token = create_token(&cluster, &["--role", "operator", "--group", "default"]);
+    let output = cluster
+        .command(&install)
+        .env("KCTL_TOKEN", &group_token)
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+}
+
+/// Follows the event stream with a viewer's token, and revokes the token after the first event.
+fn assert_revocation_ends_stream(cluster: &Cluster) {
     let new_token = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
     let events = format!("{}/events", cluster.members()[0]["http"].as_str().unwrap());
     let dir = cluster.dir.clone();
@@ -385,23 +419,11 @@ fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
         "{:?}",
         revoked_at.elapsed()
     );
+}
 
-    // An operator of another group cannot install here.
-    let group_token = create_token(&cluster, &["--role", "operator", "--group", "elsewhere"]);
-    let source = plugins::working(cluster.temp(), "limited", "1.0.0");
-    let install = ["plugin", "install", source.to_str().unwrap(), "--all-nodes"];
-    let output = cluster
-        .command(&install)
-        .env("KCTL_TOKEN", &group_token)
-        .output()
-        .unwrap();
-    assert!(
-        String::from_utf8_lossy(&output.stderr).contains("GROUP_NOT_ALLOWED"),
-        "{output:?}"
-    );
-
-    // An administrator of one group cannot act on the whole cluster, but can log out.
-    let group_token = create_token(&cluster, &["--role", "admin", "--group", "default"]);
+/// An administrator of one group cannot act on the whole cluster, but can log out.
+fn assert_group_admin_cannot_back_up(cluster: &Cluster) {
+    let group_token = create_token(cluster, &["--role", "admin", "--group", "default"]);
     let client_config = cluster.temp().join("new/kctl.toml");
     let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
     let kctl_with_own_config = |args: &[&str]| {
@@ -427,21 +449,12 @@ fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
         kctl_with_own_config(&["auth", "logout"]).status.code(),
         Some(0)
     );
-
-    // An operator of this group can install.
-    let group_token = create_token(&cluster, &["--role", "operator", "--group", "default"]);
-    let output = cluster
-        .command(&install)
-        .env("KCTL_TOKEN", &group_token)
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
 }
 
 #[test]
 fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
     let cluster = Cluster::start(3, 1);
-    let join = |config: &Path, token: &str| {
+    let start_agent_with_token = |config: &Path, token: &str| {
         let text = std::fs::read_to_string(config).unwrap();
         let text = text
             .lines()
@@ -456,7 +469,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
     let new_token = cluster.json(&["node", "token", "create", "--uses", "1"]);
     let token = new_token["token"].as_str().unwrap();
     let configs = ["kong-8", "kong-9"].map(|id| new_node(&cluster, id).1);
-    let mut agents = configs.map(|config| join(&config, token));
+    let mut agents = configs.map(|config| start_agent_with_token(&config, token));
     let live_node_count = || {
         let nodes = cluster.json(&["node", "list"]);
         nodes
@@ -474,27 +487,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
         (live_node_count() == 2).then_some(())
     });
 
-    // The authority changes while a plugin is rolled out, and the leader is killed.
-    let source = plugins::working(cluster.temp(), "rotated", "1.0.0");
-    let node_id = cluster.nodes().remove(0)["id"].as_str().unwrap().to_owned();
-    cluster
-        .kctl(&["node", "hold", &node_id, "-m", "a new authority"])
-        .ok();
-    let id = cluster
-        .kctl(&[
-            "plugin",
-            "install",
-            source.to_str().unwrap(),
-            "--node",
-            &node_id,
-            "--detach",
-        ])
-        .ok();
-    cluster.kctl(&["cluster", "ca", "rotate"]).ok();
-    kill(&cluster.leader()["pid"]);
-    assert!(cluster.operation(id.trim())["finished_at"].is_null());
-    cluster.kctl(&["node", "unhold", &node_id]).ok();
-    assert_eq!(cluster.wait_until_ended(id.trim())["phase"], "Succeeded");
+    rotate_authority_during_install(&cluster);
 
     // During a rotation the agent trusts two authorities.
     let is_renewed = || {
@@ -524,8 +517,32 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
         (live_node_count() == 2).then_some(())
     });
 
-    // The context still knows only the first authority.
+    // kctl still connects, although its own configuration has only the retired authority.
     cluster.kctl(&["status"]).ok();
+}
+
+/// The authority changes while a plugin is rolled out, and the leader is killed.
+fn rotate_authority_during_install(cluster: &Cluster) {
+    let source = plugins::working(cluster.temp(), "rotated", "1.0.0");
+    let node_id = cluster.nodes().remove(0)["id"].as_str().unwrap().to_owned();
+    cluster
+        .kctl(&["node", "hold", &node_id, "-m", "a new authority"])
+        .ok();
+    let id = cluster
+        .kctl(&[
+            "plugin",
+            "install",
+            source.to_str().unwrap(),
+            "--node",
+            &node_id,
+            "--detach",
+        ])
+        .ok();
+    cluster.kctl(&["cluster", "ca", "rotate"]).ok();
+    kill(&cluster.leader()["pid"]);
+    assert!(cluster.operation(id.trim())["finished_at"].is_null());
+    cluster.kctl(&["node", "unhold", &node_id]).ok();
+    assert_eq!(cluster.wait_until_ended(id.trim())["phase"], "Succeeded");
 }
 
 #[test]

@@ -103,7 +103,10 @@ fn an_agent_checks_signatures_whatever_the_control_plane_says() {
 fn a_full_list_of_signatures_keeps_its_entries_and_admits_an_accepted_key() {
     let cluster = Cluster::start(1, 1);
     let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
-    let upload = |name: &str| {
+
+    // Signs the plugin with a new key, and installs it again, which uploads the signature. Returns
+    // the path of the public key.
+    let install_with_new_key = |name: &str| {
         let [secret, public] = generate_keys(&cluster, name);
         sign(&cluster, &plugin, &secret);
         cluster.install(&plugin).ok();
@@ -112,11 +115,14 @@ fn a_full_list_of_signatures_keeps_its_entries_and_admits_an_accepted_key() {
 
     // Fill the release's list of signatures. Further ones do not displace these.
     let first_keys: Vec<String> = (0..MAX_KEYS_OR_SIGNATURES)
-        .map(|n| upload(&format!("first-{n}")))
+        .map(|n| install_with_new_key(&format!("first-{n}")))
         .collect();
     for n in 0..MAX_KEYS_OR_SIGNATURES {
-        upload(&format!("other-{n}"));
+        install_with_new_key(&format!("other-{n}"));
     }
+
+    // A group can require a key only if its plugins have a signature by that key. So this shows
+    // that the first signatures are still there.
     for public in &first_keys {
         cluster.kctl(&["group", "set", "--signed-by", public]).ok();
     }

@@ -88,6 +88,7 @@ fn write_entrypoint(pod: &Pod) -> String {
     let start = if std::env::var_os("KCTL_TEST_KONG").is_some() {
         format!("{kong} start")
     } else {
+        // Under the name `nginx`, kctl acts as the master process of the simulated Kong.
         std::os::unix::fs::symlink(kctl_binary(), &nginx).unwrap();
         format!("{nginx} -c nginx.conf")
     };
@@ -171,7 +172,8 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     }
     pod.set_variable("BASH_ENV", &format!("{volume}/hook"));
 
-    // As in the image, where the logs are links, and with a secret in a file.
+    // Imitate Kong's image: the error log is a link that the entrypoint creates, and a setting
+    // comes from a file.
     pod.unset_variable("KONG_PROXY_ERROR_LOG");
     fs::write(
         pod.path("host"),
@@ -261,7 +263,9 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
         .ok();
     let mut pod = Pod::new(&cluster, "pod");
     let container = pod.start(&cluster);
-    let until_repaired = |pod: &Pod, reloads: usize| {
+
+    // Waits until Kong has reloaded at least `reloads` times in all, and has the plugin again.
+    let wait_until_repaired = |pod: &Pod, reloads: usize| {
         until("the plugin to be back", || {
             let kong_env = fs::read_to_string(pod.path("prefix/.kong_env")).ok()?;
             let is_prepared = kong_env.contains("bundled,moody") && kong_env.contains("/kctl/lua/");
@@ -279,17 +283,17 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
     // A `kong reload` in the container uses the container's variables, which lack kctl's additions.
     // The first one succeeds without the plugin.
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
-    until_repaired(&pod, 1);
+    wait_until_repaired(&pod, 1);
 
-    // This one fails, because the plugin is in use.
+    // Kong rejects the second reload, because the plugin is in use.
     use_on_route(&cluster, "moody");
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
-    until_repaired(&pod, 2);
+    wait_until_repaired(&pod, 2);
 
-    // This one fails, because Kong cannot find the plugin that stays listed.
+    // Kong rejects the third reload, because it cannot find the plugin that stays listed.
     pod.unset_variable("KONG_PLUGINS");
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
-    until_repaired(&pod, 3);
+    wait_until_repaired(&pod, 3);
 
     // Another command under `run` gets kctl's additions, and upgrades still work.
     let output = pod

@@ -155,7 +155,8 @@ fn a_machine_deregisters_and_returns_with_the_current_plugins() {
 
     cluster.remove("old").ok();
     assert_contains(&install(&cluster, "new").ok(), "1/1 node ");
-    // Its token had one use, so it returns with its certificate.
+
+    // The machine has used up its join token, so it joins again with its certificate.
     let (_agent, plugins) = machine.boot();
     assert_eq!(plugins, "bundled,new");
     wait_for_plugins(&cluster, "auto-1", &["new"]);
@@ -190,11 +191,12 @@ fn a_new_machine_needs_no_approval_under_a_used_name_or_with_the_state_of_anothe
     cluster.remove("old").ok();
     assert_eq!(duplicate.plugins(), "bundled,new");
 
-    // The disk of the first machine is now the image of another.
+    // Reuse the first machine's files under a new name, as if its disk were the image of another.
     machine.set("node", "auto-2");
     machine.sync().ok();
 
-    // A Kong that is about to start with the plugin is no reason to reject a configuration.
+    // That machine's Kong has not started yet, but will have the plugin. So kctl accepts a
+    // configuration of the plugin.
     cluster
         .kctl(&["config", "set", "new", "header=x-new", "--yes"])
         .ok();

@@ -74,11 +74,13 @@ fn line_matches(expected: &str, actual: &str) -> bool {
     let Some((start, remaining)) = expected.split_once('…') else {
         return expected == actual;
     };
-    actual.strip_prefix(start).is_some_and(|rest| {
-        (0..=rest.len())
-            .filter_map(|skipped| rest.get(skipped..))
-            .any(|tail| line_matches(remaining, tail))
-    })
+    let Some(after_start) = actual.strip_prefix(start) else {
+        return false;
+    };
+    // Try every length for the text that the ellipsis stands for.
+    (0..=after_start.len())
+        .filter(|length| after_start.is_char_boundary(*length))
+        .any(|length| line_matches(remaining, &after_start[length..]))
 }
 
 /// Compares lines, of which a lone `…` stands for any number.

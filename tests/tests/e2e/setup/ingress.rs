@@ -99,8 +99,10 @@ fn in_prefix(pod: &Value, name: &str) -> PathBuf {
     Path::new(str_field(pod, "prefix")).join(name)
 }
 
-/// Installs a plugin that stalls the pod's next reload while the file `brake` exists. The old
-/// workers still serve meanwhile.
+/// Installs a plugin that stalls the pod's next reload, while the old workers still serve.
+///
+/// When Kong loads the plugin, it loops for up to 20 seconds while the file `brake` exists. It
+/// creates the file `braking` to show the test that the reload has begun.
 fn stall_next_reload(cluster: &Cluster, pod: &Value) {
     let code = r#"local prefix, limit = ngx.config.prefix(), os.time() + 20
         repeat
@@ -173,7 +175,7 @@ fn a_removal_names_the_objects_of_every_pod() {
         "kong-2"
     );
 
-    // Tags that are no Kubernetes names never become a command.
+    // A tag that is not a valid Kubernetes name never appears in a suggested command.
     post_plugins(&second, &[kong_plugin("golden", "shop", "limits;more")]);
     let reason = wait_for_reason(&cluster, &id, "DECLARED_IN_FILE", "kubectl get kongplugins");
     assert!(!str_field(&reason, "message").contains("more"), "{reason}");
@@ -332,7 +334,8 @@ fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
     // This file makes the release below fail on the pod.
     fs::write(in_prefix(&pod, "poison"), "").unwrap();
 
-    // The controller's retry succeeds before the agent sees that the reload failed.
+    // Freeze the agent, so that the controller configures the new plugin before the agent notices
+    // that the reload failed.
     let id = start_install(
         &cluster,
         &plugins::broken_on_poisoned_node(cluster.temp(), "golden", "1.0.0"),
@@ -357,7 +360,9 @@ fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
 fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
     let cluster = start_pods(2, &[]);
     let write_release = |version| plugins::working(cluster.temp(), "golden", version);
-    // The bake outlasts the 10 seconds for which a node may be unready.
+
+    // No pod has a configuration yet, so none is ready. The install succeeds, although it watches
+    // the first pod (`--bake`) for longer than the 10 seconds for which a node may be unready.
     let id = start_install(
         &cluster,
         &write_release("1.0.0"),
@@ -386,6 +391,7 @@ fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
     }
     until_reported(false);
 
+    // Now an unready pod fails the upgrade.
     let id = start_install(
         &cluster,
         &write_release("2.0.0"),

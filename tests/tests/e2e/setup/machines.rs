@@ -153,18 +153,7 @@ fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
             .into()
     );
 
-    // A new plugin reaches all nodes.
-    let output = m1.sh("cd; kctl plugin new stamp; kctl plugin install ./stamp --all-nodes");
-    assert!(
-        format!("{}{}", output.stdout, output.stderr).contains("is loaded on 3/3 nodes"),
-        "{output:?}"
-    );
-
-    for machine in [m3, m4, m5] {
-        let node = m1.sh_json(&format!("kctl node get m{}", machine.number));
-        assert_eq!(node["state"], "Live");
-        assert_contains(&machine.sh(&format!("grep ^plugins {CONF}")).ok(), "stamp");
-    }
+    assert_new_plugin_reaches_nodes(m1, [m3, m4, m5]);
 
     // Members run as their own user. No token stays in a file, and no file is readable by all.
     for machine in [m1, m2, m3] {
@@ -188,7 +177,8 @@ fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
     let find_readable_files = "find ~/.config /var/log/kctl* /etc/kctl -type f -perm /o=r";
     assert_eq!(m1.sh(find_readable_files).ok(), "");
 
-    // A Kong that starts right after the command has its group's plugins.
+    // m2 joins as a node before its Kong has started. `sync --once` runs before each start of Kong,
+    // and right after `node init` it must already leave the group's plugin in kong.conf.
     m2.install_kong(CONF);
     assert!(actions(&m2.sh_json(&join_node)).contains(&"prepare"));
     m2.sh(&format!(
@@ -206,6 +196,21 @@ fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
         m1.sh(&format!("kctl auth token revoke {id}")).ok();
         machine.stop_daemon(program);
         assert!(actions(&machine.sh_json(command)).contains(&"start"));
+    }
+}
+
+/// A new plugin reaches all nodes.
+fn assert_new_plugin_reaches_nodes(member: Machine<'_>, nodes: [Machine<'_>; 3]) {
+    let output = member.sh("cd; kctl plugin new stamp; kctl plugin install ./stamp --all-nodes");
+    assert!(
+        format!("{}{}", output.stdout, output.stderr).contains("is loaded on 3/3 nodes"),
+        "{output:?}"
+    );
+
+    for machine in nodes {
+        let node = member.sh_json(&format!("kctl node get m{}", machine.number));
+        assert_eq!(node["state"], "Live");
+        assert_contains(&machine.sh(&format!("grep ^plugins {CONF}")).ok(), "stamp");
     }
 }
 

@@ -18,7 +18,7 @@ use super::{LiveRoute, PLUGIN, access_phase, find_problem, install, start_client
 
 const OUTAGE: &str = "DATABASE_UNREACHABLE";
 
-/// The database of a cluster: a directory for stand-ins, Postgres behind a relay for real Kongs.
+/// The database of a cluster: a directory for simulated Kongs, or else Postgres behind a relay.
 struct Database {
     relay: Option<Relay>,
     directory: PathBuf,
@@ -28,35 +28,25 @@ struct Database {
 
 impl Database {
     fn start_with_cluster(nodes: usize) -> (Self, Cluster) {
-        let server = std::env::var("KCTL_TEST_KONG").and(std::env::var("KCTL_TEST_PG"));
-        let (relay, cluster) = match server {
-            Ok(server) => {
-                let mut url = reqwest::Url::parse(&server).unwrap();
-                let relay = Relay::start(&format!(
-                    "{}:{}",
-                    url.host_str().unwrap(),
-                    url.port().unwrap_or(5432)
-                ))
-                .unwrap();
-                url.set_ip_host(relay.address.ip()).unwrap();
-                url.set_port(Some(relay.address.port())).unwrap();
-                (
-                    Some(relay),
-                    Cluster::start_with(1, nodes, &["--no-restart", "--pg", url.as_str()]),
-                )
-            }
-            Err(_) => (None, Cluster::start_with(1, nodes, &["--no-restart"])),
+        let is_real_kong = std::env::var("KCTL_TEST_KONG").is_ok();
+        let mut relay = None;
+        let cluster = if is_real_kong && let Ok(server) = std::env::var("KCTL_TEST_PG") {
+            let (started_relay, url) = start_postgres_relay(&server);
+            relay = Some(started_relay);
+            Cluster::start_with(1, nodes, &["--no-restart", "--pg", url.as_str()])
+        } else {
+            Cluster::start_with(1, nodes, &["--no-restart"])
         };
+
+        // A real Kong does not use this directory, but the plugin of `dependent_code` does.
         let directory = cluster.temp().join("dev/datastore");
         fs::create_dir_all(&directory).unwrap();
-        (
-            Self {
-                relay,
-                directory,
-                moved_directory: cluster.temp().join("away"),
-            },
-            cluster,
-        )
+        let database = Self {
+            relay,
+            directory,
+            moved_directory: cluster.temp().join("away"),
+        };
+        (database, cluster)
     }
 
     fn disconnect(&self) {
@@ -76,6 +66,16 @@ impl Database {
             self.moved_directory.display()
         ))
     }
+}
+
+/// Starts a relay to the Postgres at the URL `server`. Also returns the URL that leads through it.
+fn start_postgres_relay(server: &str) -> (Relay, reqwest::Url) {
+    let mut url = reqwest::Url::parse(server).unwrap();
+    let address = format!("{}:{}", url.host_str().unwrap(), url.port().unwrap_or(5432));
+    let relay = Relay::start(&address).unwrap();
+    url.set_ip_host(relay.address.ip()).unwrap();
+    url.set_port(Some(relay.address.port())).unwrap();
+    (relay, url)
 }
 
 fn start_install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> String {

@@ -1,5 +1,5 @@
-//! The traffic check for changes without a canary: a configuration, or the deletion of one in a
-//! removal, reaches all nodes at once. kctl watches afterwards, and undoes a harmful change.
+//! kctl cannot try a plugin's configuration on one node first: a change or a deletion reaches all
+//! nodes at once. So it watches the traffic afterwards, and undoes a change that harms clients.
 //!
 //! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
 //! rolls out another version, whose handler contains the given Lua code.
@@ -52,7 +52,8 @@ fn set_header(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
 #[test]
 fn a_configuration_that_throws_or_fails_requests_is_undone() {
     let LiveRoute { cluster, .. } = &start_with_managed_config(2);
-    // The attempts follow each other so closely that the agent reports their errors as one series.
+    // Kong looks for changes every 1.5 seconds. The attempts below follow each other so closely
+    // that the agent reports their errors as one series.
     for node in cluster.nodes() {
         restart_with_settings(
             &node,
@@ -65,7 +66,8 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
     until_all_answer(&cluster.nodes(), 200);
     let _clients = start_clients(&cluster.nodes());
 
-    // The first value comes twice: errors of an undone attempt must not count as existing before.
+    // kctl ignores errors that began before a change. `x-throws` comes twice to check that the
+    // errors of the first, undone attempt do not excuse the second.
     for (header, code) in [
         ("x-throws", "PLUGIN_THROWS"),
         ("x-throws", "PLUGIN_THROWS"),

@@ -22,6 +22,8 @@ use crate::fixtures::output::{assert_contains, wait_for_status};
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
 /// The error that [`THROWS`] causes.
 const LUA_ERROR: &str = "kong/plugins/moody/handler.lua:2: attempt to index field 'limits'";
+/// The index of the operation's step that enables the release on the first nodes.
+const FIRST_WAVE_STEP: usize = 2;
 
 /// A cluster with the plugin on a route. No proxy has had a request yet.
 fn start_without_requests(nodes: usize) -> Cluster {
@@ -65,8 +67,8 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
             &install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).stdout,
         )
         .ok()?;
-        // Step 2 is the first wave that enables the release.
-        (plan["steps"][2]["nodes"][0]["node"] == cluster.nodes()[2]["id"]).then_some(())
+        (plan["steps"][FIRST_WAVE_STEP]["nodes"][0]["node"] == cluster.nodes()[2]["id"])
+            .then_some(())
     });
 
     let before = reload_counts(&cluster);
@@ -102,6 +104,8 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
         [before[0], before[1], before[2] + 2 * faulty_handlers.len()]
     );
 
+    // The agent sent each SIGHUP itself: one for the first install, and two for each faulty
+    // release.
     let canary = &cluster.nodes()[2];
     let log =
         fs::read_to_string(Path::new(str_field(canary, "prefix")).join("logs/error.log")).unwrap();
@@ -129,8 +133,8 @@ fn only_new_errors_of_the_plugin_itself_count() {
     cluster.install(&other).ok();
     attach(&cluster, "angry");
 
-    // Waiting for the route left some 404s in the log. Among few requests, they would make the
-    // upstream's 502s look new.
+    // Waiting for the route left some 404s in the log. Send enough requests first; otherwise the
+    // share of the upstream's 502s would seem to rise with the next release.
     let _clients = start_clients(&cluster.nodes());
     wait_for_errors_on(&cluster, 1);
 
@@ -145,7 +149,7 @@ fn only_new_errors_of_the_plugin_itself_count() {
     );
     assert!(output.stdout.contains("no bake"), "{output:?}");
 
-    // Nor does an error that the former release had too, even on another line.
+    // An error that the former release had too does not count, even if it is now on another line.
     let output = install(&cluster, "1.2.0", THROWS, &["--no-traffic-check"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stdout.contains("not checked"), "{output:?}");
@@ -193,7 +197,8 @@ fn later_errors_show_with_the_command_that_ends_them() {
         });
     };
 
-    // Kong goes on writing to a rotated log until it is told to reopen it.
+    // Rotate one node's log. Kong keeps writing to the renamed file, where the agent must still
+    // find the errors.
     let log = Path::new(str_field(&cluster.nodes()[0], "prefix")).join("logs/error.log");
     fs::rename(&log, log.with_extension("1")).unwrap();
     fs::write(&log, "").unwrap();
@@ -204,7 +209,7 @@ fn later_errors_show_with_the_command_that_ends_them() {
     run_fix("kctl plugin undo moody --all-nodes");
     // The undo of a harmful release starts on all nodes at once.
     let undo = cluster.newest_operation();
-    let starts: Vec<_> = undo["steps"][2]["nodes"]
+    let starts: Vec<_> = undo["steps"][FIRST_WAVE_STEP]["nodes"]
         .as_array()
         .unwrap()
         .iter()

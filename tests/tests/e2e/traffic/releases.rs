@@ -2,7 +2,8 @@
 //! slow requests, crashing workers or growing memory.
 //!
 //! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
-//! rolls out another version, whose handler contains the given Lua code.
+//! rolls out another version, whose handler contains the given Lua code. The *canary* is the node
+//! that gets it first, and the *bake* is the time for which kctl then watches that node.
 
 use std::fs;
 
@@ -171,10 +172,8 @@ fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
     let mut patch = 1;
     until("the counters to be read", || {
         patch += 1;
-        (!install(cluster, &format!("1.0.{patch}"), "", &[])
-            .ok()
-            .contains("not measured"))
-        .then_some(())
+        let stdout = install(cluster, &format!("1.0.{patch}"), "", &[]).ok();
+        (!stdout.contains("not measured")).then_some(())
     });
     install(cluster, "2.0.0", &access_phase(FAILS), &[]).fails_with("ERRORS_ROSE");
 }
@@ -223,14 +222,18 @@ fn harm_that_begins_after_the_rollout_shows_in_the_status() {
     let _clients = start_clients(&cluster.nodes());
 
     // The release misbehaves only while a marker file exists, so it passes its rollout.
-    let if_marker = |name: &str| format!("if io.open('{}/{name}') then", cluster.temp().display());
-    let misbehaviour = format!(
-        "{} kept[#kept + 1] = string.rep('x', 2^20) .. #kept end \
-         {} return kong.response.exit(500) end {} {CRASHES} end",
-        if_marker("leaks"),
-        if_marker("fails"),
-        if_marker("crashes")
-    );
+    let if_marker = |name: &str, code: &str| {
+        format!(
+            "if io.open('{}/{name}') then {code} end",
+            cluster.temp().display()
+        )
+    };
+    let misbehaviour = [
+        if_marker("leaks", "kept[#kept + 1] = string.rep('x', 2^20) .. #kept"),
+        if_marker("fails", "return kong.response.exit(500)"),
+        if_marker("crashes", CRASHES),
+    ]
+    .join(" ");
     install(
         cluster,
         "1.1.0",

@@ -1,7 +1,7 @@
 //! The undo of a release that harms clients, called a rescue.
 //!
 //! It does not wait for a maintenance window, a lost node or another operation. It still respects
-//! a person's hold, and loses no data (I24).
+//! a person's hold, and loses no data.
 //!
 //! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. `install`
 //! rolls out another version, whose handler contains the given Lua code.
@@ -66,6 +66,7 @@ fn an_undo_passes_a_closed_window_and_a_lost_node_but_not_a_hold() {
     kill(&nodes[1]["agent_pid"]);
     let _clients = send_traffic_until_errors(cluster);
 
+    // The undo ignores the window, and skips ("excuses") the two nodes. So its result is partial.
     let output = undo(cluster);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(

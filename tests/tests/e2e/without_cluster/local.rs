@@ -97,7 +97,7 @@ fn kill_when_logged(local_kong: &LocalKong, args: &[&str], log_text: &str) {
         None,
         "{args:?} ended before the kill: {output:?}"
     );
-    assert_eq!(ports, [0_u16; 0]);
+    assert_eq!(ports, Vec::<u16>::new());
 }
 
 fn revisions(local_kong: &LocalKong) -> Vec<Value> {
@@ -238,7 +238,8 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     // Kill a harmful upgrade. The next command rolls it back.
     let clients = start_traffic(&local_kong);
     let bad_release = plugins::with_code(local_kong.temp(), "moody", "2.0.0", THROWS);
-    // Only as JSON does a rollback have a result on standard output.
+    // `kill_when_logged` needs a command that writes to standard output. After a rollback, kctl
+    // does that only with `-o json`.
     kill_when_logged(
         &local_kong,
         &[
@@ -312,7 +313,11 @@ fn drift_is_repaired_only_by_a_command_that_changes_something() {
     local_kong.install(&source).ok();
     assert_eq!(local_kong.loaded_version("moody").as_deref(), Some("1.0.0"));
 
-    // A hold stops a change. The only node cannot be excused, so kctl does not suggest that.
+    assert_hold_stops_change(&local_kong);
+}
+
+/// A hold stops a change. The only node cannot be excused, so kctl does not suggest that.
+fn assert_hold_stops_change(local_kong: &LocalKong) {
     local_kong
         .kctl(&["node", "hold", "local", "-m", "see kctl status"])
         .ok();
@@ -398,7 +403,7 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
     stop(&cluster_node["agent_pid"]);
     list(&cluster_node, &directory).fails_with("AGENT_RUNNING");
 
-    // One Kong belongs to one directory, and the reverse.
+    // A Kong cannot have a second state directory, and a directory cannot serve a second Kong.
     local_kong.install(&source).ok();
     list(&local_kong.node, &directory).fails_with(&format!(
         "KCTL_LOCAL_DIR={}",
@@ -455,13 +460,14 @@ fn a_missing_member_or_agent_state_is_an_error_and_changes_nothing() {
         .ok();
     let aside = local_kong.temp().join("aside");
 
-    for half in ["state/member", "state/agent"].map(|half| local_kong.directory().join(half)) {
-        std::fs::rename(&half, &aside).unwrap();
+    for name in ["state/member", "state/agent"] {
+        let state_dir = local_kong.directory().join(name);
+        std::fs::rename(&state_dir, &aside).unwrap();
         local_kong
             .kctl(&["plugin", "remove", "moody", "--yes"])
             .fails_with("do not belong together");
-        std::fs::remove_dir_all(&half).unwrap();
-        std::fs::rename(&aside, &half).unwrap();
+        std::fs::remove_dir_all(&state_dir).unwrap();
+        std::fs::rename(&aside, &state_dir).unwrap();
     }
 
     assert_eq!(local_kong.loaded_version("moody").as_deref(), Some("1.0.0"));

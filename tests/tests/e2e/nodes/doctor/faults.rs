@@ -21,13 +21,8 @@ use crate::fixtures::exit_code;
 use crate::fixtures::node::{SCHEMA, handler};
 use crate::fixtures::output::assert_contains;
 
-fn is_root() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    if !root {
-        skip("only root can do this to a node");
-    }
-    root
-}
+/// An arbitrary user other than root.
+const KONG_USER: u32 = 4321;
 
 #[test]
 fn a_plugin_that_breaks_the_admin_api_is_removed_from_the_list() {
@@ -238,10 +233,10 @@ fn a_plugin_in_the_declarative_file_is_listed_again() {
 
 #[test]
 fn a_prefix_that_kong_cannot_write_is_reported() {
-    if !is_root() {
-        return;
+    if !rustix::process::geteuid().is_root() {
+        return skip("only root can do this to a node");
     }
-    let node = node_with_plugins("plugins = bundled,foo", &["foo"]).run_by(4321);
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]).run_by(KONG_USER);
     node.start();
     assert_eq!(doctor_exit_code(&node, &[]), 0);
 
@@ -253,7 +248,7 @@ fn a_prefix_that_kong_cannot_write_is_reported() {
         exit_code::ERROR
     );
     assert_eq!(node.read_conf(), before);
-    chown(node.prefix(), Some(4321), Some(4321)).unwrap();
+    chown(node.prefix(), Some(KONG_USER), Some(KONG_USER)).unwrap();
     assert_eq!(doctor_exit_code(&node, &[]), 0);
 }
 
@@ -266,6 +261,8 @@ fn a_full_disk_is_reported_before_its_consequences() {
     node.start();
     assert_eq!(doctor_exit_code(&node, &[]), 0);
 
+    // Leave no byte free, and list a plugin without files. The doctor repairs the list only once
+    // the disk has room again.
     let ballast = disk.fill(0);
     edit_conf(
         &node,

@@ -28,6 +28,8 @@ fn write_plugin_into(folder: &Path, name: &str) {
 /// Applies the suggested fix: a new line of kong.conf, commands, or both.
 fn apply_suggested_fix(node: &Node, finding: &Value) {
     let fix = finding["fix"].as_str().unwrap();
+
+    // The fix quotes the new line in backticks.
     if let Some((_, rest)) = fix.split_once("write `lua_package_path = ") {
         let line = format!("lua_package_path = {}", rest.split_once('`').unwrap().0);
         let text = node.read_conf();
@@ -39,6 +41,7 @@ fn apply_suggested_fix(node: &Node, finding: &Value) {
         node.write_conf(&text.replace(&old, &line));
     }
 
+    // Shell commands, if the fix has any, come first and begin with `mkdir`.
     let commands = fix.split("; then write").next().unwrap();
     if commands.starts_with("mkdir") {
         let commands = commands.replace("kong prepare", &format!("{} prepare", node.bin.display()));
@@ -262,6 +265,7 @@ fn a_value_cut_off_by_a_hash_is_reported_without_showing_secrets() {
     );
     assert!(!report.to_string().contains("winter"), "{report:#}");
 
+    // An escaped `#` and a comment after a space are both fine.
     edit_conf(&node, "winter#42", "winter\\#42");
     edit_conf(&node, "kong#two", "kong # two");
     assert_eq!(finding_codes(&doctor(&node, &[]).1), NEVER_STARTED);

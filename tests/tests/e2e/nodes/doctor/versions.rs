@@ -37,35 +37,43 @@ fn install(node: &Node, name: &str) {
 
 /// Lists `names` as plugins and sets the Lua path, in the format of the node's version.
 fn list_plugins(node: &Node, names: &[&str]) {
-    let root = node.path("lua").display().to_string();
-    let text = node.read_conf();
-    let text = if node.is_at_least(0, 9) {
-        let lines: String = text
-            .lines()
-            .filter(|l| !is_plugin_setting(l))
-            .map(|l| format!("{l}\n"))
-            .collect();
-        let list = if node.is_at_least(1, 0) {
-            "plugins = bundled,"
-        } else {
-            "custom_plugins = "
-        };
-        format!(
-            "{lines}lua_package_path = {root}/?.lua;;\n{list}{}\n",
-            names.join(",")
-        )
+    let lua_root = node.path("lua").display().to_string();
+    if node.is_at_least(0, 9) {
+        list_plugins_in_conf(node, names, &lua_root);
     } else {
-        // Before 0.9 the configuration is YAML.
-        let new_items = names
-            .iter()
-            .map(|name| format!("  - {name}\n"))
-            .filter(|item| !text.contains(item));
-        let items: String = new_items.collect();
-        let text = text.replace("';;'", &format!("'{root}/?.lua;;'"));
-        let key_line = format!("{}:\n", plugin_list_key(node));
-        text.replace(&key_line, &format!("{key_line}{items}"))
-    };
+        list_plugins_in_yaml(node, names, &lua_root);
+    }
+}
+
+fn list_plugins_in_conf(node: &Node, names: &[&str], lua_root: &str) {
+    let mut text = String::new();
+    for line in node.read_conf().lines() {
+        if !is_plugin_setting(line) {
+            text += &format!("{line}\n");
+        }
+    }
+    text += &format!("lua_package_path = {lua_root}/?.lua;;\n");
+    let names = names.join(",");
+    if node.is_at_least(1, 0) {
+        text += &format!("plugins = bundled,{names}\n");
+    } else {
+        text += &format!("custom_plugins = {names}\n");
+    }
     node.write_conf(&text);
+}
+
+/// Before 0.9 the configuration is YAML. This adds the names that its list does not have yet.
+fn list_plugins_in_yaml(node: &Node, names: &[&str], lua_root: &str) {
+    let text = node.read_conf();
+    let new_items: String = names
+        .iter()
+        .map(|name| format!("  - {name}\n"))
+        .filter(|item| !text.contains(item))
+        .collect();
+    // `';;'` is the initial value of the Lua path.
+    let text = text.replace("';;'", &format!("'{lua_root}/?.lua;;'"));
+    let key_line = format!("{}:\n", plugin_list_key(node));
+    node.write_conf(&text.replace(&key_line, &format!("{key_line}{new_items}")));
 }
 
 fn is_plugin_setting(line: &str) -> bool {

@@ -116,41 +116,61 @@ fn names_keys_and_constraints_of_other_tools_work() {
 
 #[test]
 fn an_authority_that_cannot_work_is_refused_with_the_reason() {
-    // Options for the new authority, an OpenSSL command that then damages it (`version` does
-    // nothing), and the expected error.
-    for (options, damage, reason) in [
-        (
-            "-addext basicConstraints=CA:false",
-            "version",
-            "is not a certificate authority",
-        ),
-        (
-            "-addext keyUsage=digitalSignature",
-            "version",
-            "keyCertSign",
-        ),
-        (
-            "-addext extendedKeyUsage=serverAuth",
-            "version",
-            "clientAuth",
-        ),
-        (
-            "-addext nameConstraints=permitted;IP:10.0.0.0/255.0.0.0",
-            "version",
-            "do not permit 127.0.0.1",
-        ),
-        (
-            "",
-            "x509 -in ca.pem -key ca.key -days -1 -out ca.pem",
-            "the clock here says",
-        ),
-        ("", "genrsa -out ca.key", "does not belong"),
-        (
-            "",
-            "genrsa -aes256 -passout pass:secret -out ca.key",
-            "has a password",
-        ),
-    ] {
+    struct Case<'a> {
+        /// Further options of `openssl req`, which creates the authority.
+        options: &'a str,
+        /// An OpenSSL command that then replaces the certificate or the key.
+        damage: &'a str,
+        /// A part of the member's error.
+        reason: &'a str,
+    }
+
+    /// An OpenSSL command that changes no file.
+    const NO_DAMAGE: &str = "version";
+
+    let cases = [
+        Case {
+            options: "-addext basicConstraints=CA:false",
+            damage: NO_DAMAGE,
+            reason: "is not a certificate authority",
+        },
+        Case {
+            options: "-addext keyUsage=digitalSignature",
+            damage: NO_DAMAGE,
+            reason: "keyCertSign",
+        },
+        Case {
+            options: "-addext extendedKeyUsage=serverAuth",
+            damage: NO_DAMAGE,
+            reason: "clientAuth",
+        },
+        Case {
+            options: "-addext nameConstraints=permitted;IP:10.0.0.0/255.0.0.0",
+            damage: NO_DAMAGE,
+            reason: "do not permit 127.0.0.1",
+        },
+        Case {
+            options: "",
+            damage: "x509 -in ca.pem -key ca.key -days -1 -out ca.pem",
+            reason: "the clock here says",
+        },
+        Case {
+            options: "",
+            damage: "genrsa -out ca.key",
+            reason: "does not belong",
+        },
+        Case {
+            options: "",
+            damage: "genrsa -aes256 -passout pass:secret -out ca.key",
+            reason: "has a password",
+        },
+    ];
+    for Case {
+        options,
+        damage,
+        reason,
+    } in cases
+    {
         let workstation = Workstation::default();
         write_authority(&workstation, "ca", GENERATE_EC_KEY, options);
         openssl(&workstation, damage).ok();

@@ -31,8 +31,8 @@ fn kctl_days_ahead(days: u32) -> Command {
 #[test]
 fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     let cluster = Cluster::start_with(3, 3, &["--no-restart"]);
-    // The first certificates of a development cluster last a year. Those that the cluster issues
-    // last a week.
+    // The first certificates of a development cluster last a year. Rotate the authority to replace
+    // them with regular ones, which last a week.
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
     until("new certificates", || {
         (cluster.kctl(&["cluster", "ca", "rotate", "--retire"]).code == 0).then_some(())
@@ -100,7 +100,8 @@ fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     drop(members);
     drop(agents);
 
-    // The renewed certificates ended on day 37. Day 128 is too late, unless the limit is raised.
+    // The renewed certificates ended on day 37. On day 128 that is 91 days ago, which is too long
+    // for a renewal until the members' limit is raised to 100 days.
     let members = start_members(128);
     start_agent(128, 0).wait_for_log("CERTIFICATE_EXPIRED");
     drop(members);
@@ -125,7 +126,7 @@ fn the_end_of_the_authority_and_of_a_login_is_announced() {
     workstation.login(&member);
     workstation.kctl(&["doctor"]).ok();
 
-    // The authority lasts 100 days, a login 90.
+    // The authority lasts 100 days and a login 90, so both are about to expire on day 80.
     drop(member_process);
     let member_process = Daemon::start(kctl_days_ahead(80), "control-plane", &member.path);
     member_process.wait_for_log("member is up");

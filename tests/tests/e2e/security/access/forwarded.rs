@@ -99,7 +99,8 @@ fn a_login_and_a_join_work_through_a_forwarded_port() {
         .kctl(&["auth", "login", &url, "--token", &viewer])
         .ok();
 
-    // The token names no address that the agent could use instead.
+    // Give a new agent only the relay's address. Its join token, the first quoted value of its
+    // configuration, also lists the members, so remove them from it.
     let (_, config) = new_node(&cluster, "kong-9");
     let text = std::fs::read_to_string(&config).unwrap();
     let mut join: Token = text.split('"').nth(1).unwrap().parse().unwrap();
@@ -132,7 +133,8 @@ fn only_members_may_forward_a_request() {
         let dialer = dialer_as(&cluster, subject);
         let mut request = tonic::Request::new(StatusRequest {});
 
-        // `null` in Base64: a caller without a certificate.
+        // This header describes the original caller. The value is `null` in Base64, which stands
+        // for a caller without a certificate.
         request
             .metadata_mut()
             .insert("kctl-forwarded", "bnVsbA==".parse().unwrap());

@@ -184,11 +184,10 @@ fn no_method_or_route_shows_a_secret_to_another_caller() {
         ),
         caller("node of test", None, Some("node/other-node")),
     ] {
-        let bearer = caller
-            .token
-            .iter()
-            .map(|token| format!("Authorization: Bearer {token}\r\n"))
-            .collect::<String>();
+        let bearer = match &caller.token {
+            Some(token) => format!("Authorization: Bearer {token}\r\n"),
+            None => String::new(),
+        };
 
         // Logging out would revoke the token, and the event stream never ends.
         for rule in TABLE
@@ -242,22 +241,28 @@ fn no_output_or_exit_code_for_another_caller_depends_on_a_secret() {
         KctlOutput::from(diff.env("KCTL_TOKEN", token).output().unwrap())
     };
 
-    // Three ways in which a diff could reveal the secret: a direct guess; a change of another
-    // field, whose plan has a fingerprint; and a change that Kong rejects because of the secret.
-    let configs = [
-        "{message: opensesame}",
-        "{message: '****', status_code: 418}",
-        "{message: '****', body: opensesame}",
-    ];
+    // A diff could reveal the secret in three ways. In a file, `****` keeps the current value.
+    let direct_guess = "{message: opensesame}";
+    // The plan for this change has a fingerprint, which must not depend on the secret.
+    let change_of_other_field = "{message: '****', status_code: 418}";
+    // Kong rejects this change because of the secret field.
+    let invalid_change = "{message: '****', body: opensesame}";
+    let configs = [direct_guess, change_of_other_field, invalid_change];
     let answers = || {
         other_tokens
             .iter()
             .flat_map(|token| configs.map(|config| format!("{:?}", diff(token, config))))
             .collect::<Vec<_>>()
     };
-    diff(&other_tokens[0], configs[0]).fails_with("ROLE_TOO_LOW");
-    diff(&other_tokens[0], "{message: '****'}").ok();
-    assert_eq!(diff(&other_tokens[0], configs[1]).code, exit_code::FINDINGS);
+
+    // A viewer may compare files, but not guess the secret.
+    let [viewer_token, _] = &other_tokens;
+    diff(viewer_token, direct_guess).fails_with("ROLE_TOO_LOW");
+    diff(viewer_token, "{message: '****'}").ok();
+    assert_eq!(
+        diff(viewer_token, change_of_other_field).code,
+        exit_code::FINDINGS
+    );
     let before = answers();
 
     // Change the secret in Kong. All outputs must stay the same.

@@ -117,7 +117,7 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
         .request_with_delayed_token(&cluster, create_viewer_token, log_in)
         .ok();
 
-    // A new join token gets a starting pod its plugins.
+    // A starting container can fetch its list of plugins with a new join token.
     let create_join_token =
         || str_field(&cluster.json(&["node", "token", "create"]), "token").to_owned();
     let boot = |token: &str| {
@@ -145,7 +145,7 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
         Ok::<(), Code>(())
     );
 
-    // A follower that gets no entries at all says that it cannot tell.
+    // A follower that cannot catch up answers 503, not 401: the token might be valid.
     follower.relay.disconnect();
     assert_eq!(get(&create_viewer_token()), 503);
 }
@@ -182,7 +182,8 @@ fn unknown_tokens_cause_at_most_ten_catch_ups_a_second() {
         clients.join_all().await.concat()
     });
 
-    // The limit is one catch-up in 100 ms.
+    // The limit is one catch-up in 100 ms. Clients can share a catch-up, but each of a client's 10
+    // consecutive tries needs a new one.
     let catch_ups = cluster.metric(&http, CATCH_UPS_METRIC).unwrap() - before;
     let limit = 1 + u64::try_from(started_at.elapsed().as_millis() / 100).unwrap();
     assert_eq!(answers, [401; 400]);

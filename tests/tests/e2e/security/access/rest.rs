@@ -29,6 +29,7 @@ pub struct Curl<'a> {
 }
 
 impl<'a> Curl<'a> {
+    /// Creates a token with `role`, if one is given, and waits until the member accepts it.
     pub fn new(cluster: &'a Cluster, member: &Value, role: Option<&str>) -> Self {
         let token = role.map(|role| create_token(cluster, &["--role", role, "--name", "script"]));
         let curl = Self {
@@ -187,17 +188,23 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
         "{audit}"
     );
 
+    // Over REST, watching an ended operation returns only its final state.
     let response = curl.post("OperationService/Watch", &json!({ "id": id }));
     assert_eq!(response, (200, json!({ "result": final_state })));
-    // A request without a request id gets one, also in a nested message. So this fails only because
-    // the operation has ended.
+
+    // The member adds a missing request id, also in a nested message such as `step_in`. So this
+    // request is valid, and fails only because the operation has ended.
     let (status, answer) = curl.post(
         "OperationService/Retry",
         &json!({ "step_in": { "id": id } }),
     );
     assert_eq!(status, 409, "{answer}");
 
-    // Each GET route answers like its method.
+    assert_get_routes_match_methods(&curl);
+}
+
+/// Each GET route answers like its method.
+fn assert_get_routes_match_methods(curl: &Curl<'_>) {
     for (path, method, request) in [
         ("status", "ClusterService/Status", json!({})),
         ("nodes", "NodeService/List", json!({})),
@@ -249,7 +256,8 @@ fn streams_carry_files_in_both_directions_and_end_with_their_error() {
         artifact
     );
 
-    // The error quotes the id, and must still fit into the headers from the leader.
+    // The error quotes the unknown id. Even with a huge id, it must fit into the gRPC headers in
+    // which the leader returns it to the follower.
     for id in ["none".to_owned(), "x".repeat(40_000), "ü".repeat(40_000)] {
         let unknown = curl.post("OperationService/Watch", &json!({ "id": id }));
         assert_eq!(

@@ -14,10 +14,11 @@ use kctl_tests::until;
 
 use crate::fixtures::output::wait_for_status;
 
-/// Writes a key file with one key for each hex digit. Returns the setting that names the file.
-fn write_keys(file: &Path, digits: &str) -> String {
-    let lines: String = digits
-        .chars()
+/// Writes a key file with these keys, in order. Each key is one hex digit, repeated 64 times.
+/// Returns the line of a member's configuration that names the file.
+fn write_keys(file: &Path, keys: &[char]) -> String {
+    let lines: String = keys
+        .iter()
         .map(|digit| format!("{}\n", digit.to_string().repeat(64)))
         .collect();
     write_private(file, lines.as_bytes()).unwrap();
@@ -37,7 +38,7 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
         ])
         .ok();
     let file = cluster.temp().join("sealing.key");
-    let setting = write_keys(&file, "a");
+    let setting = write_keys(&file, &['a']);
     let mut members: [Option<Daemon>; 3] = Default::default();
     let mut restart = |id: usize| {
         // A member's first process belongs to the cluster, and later ones to this test.
@@ -72,13 +73,14 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
     wait_for_key_change();
 
     // Put key b in front of a, and then drop a.
-    write_keys(&file, "ba");
+    write_keys(&file, &['b', 'a']);
     (1..=3).for_each(&mut restart);
     wait_for_key_change();
-    write_keys(&file, "b");
+    write_keys(&file, &['b']);
     (1..=3).for_each(&mut restart);
 
-    // The configurations and the authority were sealed two keys ago.
+    // After both changes of the key, the members can still decrypt the plugin's configuration and
+    // the key of the certificate authority.
     until("the secret", || {
         cluster
             .kctl(&["config", "export", "--with-secrets"])
@@ -89,8 +91,8 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
 
     // The former key no longer starts a member.
-    members[0].take();
-    write_keys(&file, "a");
+    drop(members[0].take());
+    write_keys(&file, &['a']);
     Daemon::member(&cluster.member_config(1)).fails_with("SEALING_KEY_WRONG");
 }
 
@@ -103,7 +105,7 @@ fn a_member_without_the_key_neither_joins_nor_starts() {
         workstation.dir(),
         1,
         "https",
-        &write_keys(&first_key_file, "a"),
+        &write_keys(&first_key_file, &['a']),
     );
     let process = Daemon::member(&first.path);
     workstation.login(&first);
@@ -118,9 +120,10 @@ fn a_member_without_the_key_neither_joins_nor_starts() {
             .count()
     };
 
-    // Neither without a key nor with another one can it join: the list has a header and one member.
+    // The second member cannot join without a key, or with a different one. So the list of members
+    // keeps two lines: its header and the first member.
     Daemon::member(&second.path).fails_with("SEALING_KEY_WRONG");
-    prepend(&second.path, &write_keys(&second_key_file, "b"));
+    prepend(&second.path, &write_keys(&second_key_file, &['b']));
     Daemon::member(&second.path).fails_with("SEALING_KEY_WRONG");
     assert_eq!(
         workstation
@@ -131,7 +134,8 @@ fn a_member_without_the_key_neither_joins_nor_starts() {
         2
     );
 
-    write_keys(&second_key_file, "a");
+    // With the cluster's key, it joins.
+    write_keys(&second_key_file, &['a']);
     let _joined = Daemon::member(&second.path);
     until("the second voter", || (voter_count() == 2).then_some(()));
 

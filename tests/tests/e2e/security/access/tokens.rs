@@ -96,6 +96,8 @@ fn no_token_is_in_a_log_a_store_or_a_backup() {
     let admin_token = create_token(&cluster, &["--role", "admin"]);
     let (_, config) = new_node(&cluster, "kong-9");
     let text = fs::read_to_string(&config).unwrap();
+
+    // The join token is the first quoted value of the agent's configuration.
     let join_token = text.split('"').nth(1).unwrap();
     let _agent = Daemon::agent(&config);
     until("the node to join", || {
@@ -135,6 +137,8 @@ fn a_login_to_a_second_cluster_adds_a_context() {
     let contexts = || fs::read_to_string(first.dir.join("kctl.toml")).unwrap();
     let first_token = fs::read_to_string(first.dir.join("admin-token")).unwrap();
 
+    // A context is a cluster's entry in kctl's configuration. The first login adds one and selects
+    // it. The second login replaces it, and both keep the context of the first cluster.
     for name in ["earlier", "later"] {
         let token = create_token(&second, &["--role", "viewer", "--name", name]);
         first

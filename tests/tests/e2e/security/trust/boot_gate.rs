@@ -3,7 +3,7 @@
 //!
 //! No nginx master runs yet, so the gate must find out as which user to run those commands: from
 //! Kong's systemd unit, from its record of the last master, or by a guess. A gate that fails keeps
-//! Kong from starting, which only a broken plugin justifies.
+//! Kong from starting, so it may fail only because of a broken plugin.
 //!
 //! A [`Site`] is a cluster with one node as Kong's package sets it up. The tests need root.
 
@@ -96,6 +96,8 @@ fn a_guessed_user_never_keeps_kong_down() {
     let Some(site) = stopped_site(Master::Root) else {
         return;
     };
+
+    // Without a record of the last master or a systemd unit, the gate has to guess the user.
     forget_master(&site);
 
     // The gate passes, but says that it could not test the plugins.

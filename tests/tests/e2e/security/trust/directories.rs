@@ -146,7 +146,8 @@ fn root_starts_no_local_directory_that_others_can_change() {
             .env("KCTL_LOCAL_DIR", directory))
     };
 
-    // `home` goes to another user after kctl has used a directory in it. All can write to `open`.
+    // Two unsafe parents for the state of `--local`: `home` gets another owner after kctl has used
+    // a directory in it, and every user can write to `open`.
     let home = local_kong.temp().join("home");
     list_in(&home.join("in-use")).ok();
     std::os::unix::fs::chown(&home, Some(kctl_tests::packaged::UNRELATED_UID), None).unwrap();

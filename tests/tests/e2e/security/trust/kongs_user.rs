@@ -144,7 +144,7 @@ fn a_plugin_has_only_the_rights_of_the_master() {
 
 #[test]
 fn kongs_commands_get_no_environment_variable_of_root() {
-    // kong.conf asks for a variable by name, which root's environment has below.
+    // kong.conf tells nginx to keep `DEPLOY_TOKEN`. Root later runs kctl with a secret in it.
     let Some(mut site) = start_unprivileged(|_| vec![("nginx_main_env", "DEPLOY_TOKEN".into())])
     else {
         return;
@@ -230,7 +230,7 @@ fn a_link_in_place_of_kong_conf_gives_no_access_to_files_of_root() {
     assert!(!site.kong.calls().contains(ROOT_SECRET));
     assert!(output.stdout.contains("CONF_UNREADABLE"), "{output:?}");
 
-    // Nor write access to a readable one, through the agent or through `kctl conf`.
+    // Neither the agent nor `kctl conf` writes through a link to a readable file of root.
     site.kong.run_as_kong("ln -sf ../open.conf etc/kong.conf");
     site.install("1.0.0").fails_with("chown -h root");
     site.kong.stop_agent();

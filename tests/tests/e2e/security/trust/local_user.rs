@@ -81,6 +81,7 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
         let gate_output = run(&mut site.kong.boot_gate());
         fs::remove_file(site.path("prefix/pids/nginx.pid")).unwrap();
 
+        // `calls` records the user of each `kong` command. kctl must not adopt the impostor's user.
         let calls = site.kong.calls();
         assert!(!calls.contains(&format!("call by {UNRELATED_UID}")));
         assert!(
@@ -94,8 +95,10 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
     }
 }
 
-/// Keeps each scratch Kong running: `kong start` writes its prefix (`$5`) and the address of its
-/// Admin API to `handshake_file`, and returns only when the test has emptied that file.
+/// Keeps each scratch Kong running until the test has examined it.
+///
+/// The site's `kong` is a wrapper script. With this addition, `kong start` writes its prefix (`$5`)
+/// and the address of its Admin API to `handshake_file`, and waits until the test empties the file.
 fn hold_scratch_kongs(site: &Site, handshake_file: &Path) {
     write_with_mode(handshake_file, "", 0o666);
     // The script calls itself for the real start. `HELD` ends the recursion.
@@ -118,7 +121,8 @@ fn can_read_secret(uid: u32, prefix: &str) -> bool {
 
 #[test]
 fn another_user_can_neither_read_nor_call_a_scratch_kong() {
-    // A listener among nginx's settings makes kctl write the scratch Kong's nginx.conf itself.
+    // With `nginx_admin_listen` in kong.conf, kctl writes the scratch Kong's nginx.conf itself
+    // instead of leaving that to Kong. Both ways must protect the secret.
     for (master, has_nginx_listener) in [
         (Master::Root, false),
         (Master::Root, true),

@@ -56,7 +56,7 @@ pub(super) fn start_kong(pod: &Pod) -> Container {
 }
 
 /// Waits until the agent has verified `count` plugins, and reports no problem.
-fn until_proven(cluster: &Cluster, pod: &Pod, count: usize) {
+fn wait_until_verified(cluster: &Cluster, pod: &Pod, count: usize) {
     until("the pod's plugins to be proven", || {
         let node = pod.view(cluster)?;
         let plugins = node["plugins"].as_array()?;
@@ -107,7 +107,7 @@ fn a_new_pod_starts_through_the_hook_and_joins_later() {
 
     // With the member back, one reload adds both plugins.
     let _member = restart_member(&cluster);
-    until_proven(&cluster, &pod, 2);
+    wait_until_verified(&cluster, &pod, 2);
     use_on_route(&cluster, "moody");
     wait_for_version(&pod, "1.0.0");
     assert_eq!(container.master_pid(), master);
@@ -140,7 +140,7 @@ fn a_copy_in_the_image_serves_until_a_hanging_member_answers() {
 
     signal(member, "CONT");
     wait_for_version(&pod, "1.0.0");
-    until_proven(&cluster, &pod, 1);
+    wait_until_verified(&cluster, &pod, 1);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
         .ok();
     let mut pod = best_effort_pod(&cluster, "pod");
     let mut container = pod.start(&cluster);
-    until_proven(&cluster, &pod, 2);
+    wait_until_verified(&cluster, &pod, 2);
     assert_eq!(container.stop("QUIT"), Some(0));
     stop(&cluster.members()[0]["pid"]);
 
@@ -187,7 +187,7 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
     assert!(!has_loaded(&pod, "second"));
 
     let _member = restart_member(&cluster);
-    until_proven(&cluster, &pod, 2);
+    wait_until_verified(&cluster, &pod, 2);
     assert!(has_loaded(&pod, "second"));
 }
 

@@ -89,7 +89,7 @@ fn the_container_ends_with_the_code_of_its_command() {
     assert!(log.contains("\0last words"));
     assert_eq!(log.matches('\0').count(), 20_000_000);
 
-    // The copy for the agent stays bounded.
+    // The supervisor also copies the output into files for the agent. Of 20 MB, under 9 MiB remain.
     let file_sizes = fs::read_dir(pod.path("kctl/run"))
         .unwrap()
         .map(|file| file.unwrap().metadata().unwrap().len());
@@ -121,6 +121,8 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
             .parse()
             .unwrap(),
     );
+
+    // Without a Kong to drain, the supervisor ends the entrypoint with SIGTERM.
     assert_eq!(container.stop("QUIT"), Some(ENDED_BY_SIGTERM));
     wait_until_pod_has_left(&cluster);
 
@@ -161,7 +163,8 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
         );
     }
 
-    // This name sorts the pod into the first wave, which bakes. The last wave does not.
+    // The name `first` sorts before `kong-1`, so the rollout changes the pod first. It then bakes:
+    // it watches the pod for an hour before it continues.
     let pod = Pod::new(&cluster, "first");
     let mut container = pod.start(&cluster);
 
@@ -188,7 +191,7 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     upstream.set_nonblocking(true).unwrap();
     let (mut upstream_connection, _) = until("the request", || upstream.accept().ok());
 
-    // As `kong quit` does it: the supervisor gets no signal.
+    // Signal the master directly, like `kong quit`. The supervisor gets no signal.
     signal(&container.master_pid(), "QUIT");
 
     // The rollout ends without the pod, whose Kong still waits for the response.

@@ -154,44 +154,76 @@ fn the_command_does_not_run_if_the_boot_gate_fails() {
 
 #[test]
 fn wrong_variables_are_named_and_change_nothing() {
+    struct Case<'a> {
+        variables: &'a [(&'a str, &'a str)],
+        /// A part of kctl's error.
+        expected_text: &'a str,
+    }
+
     let temp = tempfile::tempdir().unwrap();
     let server = ("KCTL_SERVER", "http://127.0.0.1:1");
-    for (variables, expected_text) in [
-        (&[][..], "neither KCTL_JOIN_TOKEN nor KCTL_SERVER"),
-        (&[("KCTL_JOIN_TOKEN", "half")], "TOKEN_MISTYPED"),
-        (
-            &[
+    let cases = [
+        Case {
+            variables: &[],
+            expected_text: "neither KCTL_JOIN_TOKEN nor KCTL_SERVER",
+        },
+        Case {
+            variables: &[("KCTL_JOIN_TOKEN", "half")],
+            expected_text: "TOKEN_MISTYPED",
+        },
+        Case {
+            variables: &[
                 ("KCTL_JOIN_TOKEN", "one"),
                 ("KCTL_JOIN_TOKEN_FILE", "other"),
             ],
-            "both KCTL_JOIN_TOKEN and",
-        ),
-        (
-            &[("KCTL_JOIN_TOKEN_FILE", "nowhere")],
-            "cannot read nowhere",
-        ),
-        (
-            &[("KCTL_SERVER", "http://kctl.invalid:7101")],
-            "KCTL_INSECURE=true",
-        ),
-        (&[server, ("KCTL_INSECURE", "maybe")], "KCTL_INSECURE"),
-        (&[server, ("KCTL_BEST_EFFORT", "maybe")], "KCTL_BEST_EFFORT"),
-        (
-            &[server, ("KCTL_BEST_EFFORT", "1"), ("KCTL_WAIT", "long")],
-            "KCTL_WAIT",
-        ),
-        (&[server, ("KCTL_NODE", "a b")], "KCTL_NODE"),
-        (&[server, ("KCTL_GROUP", "a\"b")], "KCTL_GROUP"),
-        (
-            &[server, ("KCTL_FORGET_AFTER", "soon")],
-            "KCTL_FORGET_AFTER",
-        ),
-        (&[server, ("KCTL_DIR", "a;b")], "LUA_DIR_UNUSABLE"),
-        (
-            &[server, ("KCTL_AGENT_CONFIG", "nowhere")],
-            "CONFIG_INVALID",
-        ),
-    ] {
+            expected_text: "both KCTL_JOIN_TOKEN and",
+        },
+        Case {
+            variables: &[("KCTL_JOIN_TOKEN_FILE", "nowhere")],
+            expected_text: "cannot read nowhere",
+        },
+        Case {
+            variables: &[("KCTL_SERVER", "http://kctl.invalid:7101")],
+            expected_text: "KCTL_INSECURE=true",
+        },
+        Case {
+            variables: &[server, ("KCTL_INSECURE", "maybe")],
+            expected_text: "KCTL_INSECURE",
+        },
+        Case {
+            variables: &[server, ("KCTL_BEST_EFFORT", "maybe")],
+            expected_text: "KCTL_BEST_EFFORT",
+        },
+        Case {
+            variables: &[server, ("KCTL_BEST_EFFORT", "1"), ("KCTL_WAIT", "long")],
+            expected_text: "KCTL_WAIT",
+        },
+        Case {
+            variables: &[server, ("KCTL_NODE", "a b")],
+            expected_text: "KCTL_NODE",
+        },
+        Case {
+            variables: &[server, ("KCTL_GROUP", "a\"b")],
+            expected_text: "KCTL_GROUP",
+        },
+        Case {
+            variables: &[server, ("KCTL_FORGET_AFTER", "soon")],
+            expected_text: "KCTL_FORGET_AFTER",
+        },
+        Case {
+            variables: &[server, ("KCTL_DIR", "a;b")],
+            expected_text: "LUA_DIR_UNUSABLE",
+        },
+        Case {
+            variables: &[server, ("KCTL_AGENT_CONFIG", "nowhere")],
+            expected_text: "CONFIG_INVALID",
+        },
+    ];
+    for Case {
+        variables,
+        expected_text,
+    } in cases
+    {
         let mut run = Command::new(kctl_binary());
         run.args(["node-agent", "run", "--", "touch", "ran"])
             .current_dir(temp.path());

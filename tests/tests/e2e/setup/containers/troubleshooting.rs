@@ -75,7 +75,7 @@ fn a_pod_that_cannot_start_is_named_until_the_plugin_is_replaced() {
     cluster
         .install(&plugins::working(cluster.temp(), "tracer", "2.0.0"))
         .ok();
-    assert_eq!(problems(&cluster), [Value::Null; 0]);
+    assert_eq!(problems(&cluster), Vec::<Value>::new());
     pod.start(&cluster);
 }
 
@@ -151,7 +151,8 @@ fn the_doctor_reads_the_variables_of_a_container() {
     assert!(stdout.contains("1 besides the bundled"), "{stdout}");
     assert_eq!(container.stop("QUIT"), Some(0));
 
-    // Without `run`, and without a kong.conf.
+    // Now only the variables describe Kong: there is no prefix and no kong.conf. They list a plugin
+    // that is not on the Lua path, so the doctor suggests a variable as the fix.
     fs::remove_dir_all(pod.path("prefix")).unwrap();
     pod.set_variable("KONG_PLUGINS", "bundled,moody");
     let output = doctor(&pod);

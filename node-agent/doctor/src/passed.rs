@@ -81,6 +81,8 @@ fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let has_loaded = facts.has_passed_load_test() && facts.untested_reason.is_none();
     if let Some(conf) = facts.conf()
         && has_loaded
+        // No scratch Kong runs with a list that cannot be read.
+        && conf.plugin_list_error.is_none()
         && has_none(findings, &[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF])
     {
         let count = conf.names.iter().filter(|name| *name != "bundled").count();

@@ -9,8 +9,8 @@ use kctl_shared::codes::Code;
 use crate::lines::{Line, is_secret};
 use crate::{Facts, Finding, Repair};
 
-/// Part of Kong's own error for a database server that does not listen.
-const SERVER_DOWN_ERROR: &str = "connection refused";
+/// Parts of the errors that Kong passes on when Postgres rejects its password, user or database.
+const LOGIN_ERRORS: [&str; 3] = ["password", "authentication failed", "does not exist"];
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else {
@@ -39,7 +39,7 @@ fn may_be_cut(facts: &Facts, line: &Line) -> bool {
         || (line.has_comment && line.key == "pg_password" && is_login_rejected(facts))
 }
 
-/// Whether the database may have rejected Kong's settings. A server that is down proves nothing
+/// Whether the database has rejected Kong's settings. A server that does not answer proves nothing
 /// about them.
 fn is_login_rejected(facts: &Facts) -> bool {
     let trouble = facts
@@ -47,7 +47,11 @@ fn is_login_rejected(facts: &Facts) -> bool {
         .trouble
         .as_ref()
         .filter(|failure| failure.code == Code::DATABASE_UNREACHABLE);
-    trouble.is_some_and(|failure| !failure.message.contains(SERVER_DOWN_ERROR))
+    trouble.is_some_and(|failure| {
+        LOGIN_ERRORS
+            .iter()
+            .any(|words| failure.message.contains(words))
+    })
 }
 
 fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};
 use http::{Request, Response};
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::{BodyExt as _, Limited, StreamBody};
 use hyper::body::Frame;
 use kctl_shared::codec::chunks_of;
 use kctl_shared::codes::Code;
@@ -21,11 +21,11 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
-use super::Caller;
 use super::acceptor::ConnectionPeer;
-use super::authorizer::{Authorizer, Permit};
+use super::authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
 use super::forward::{self, Forwarder};
 use super::table;
+use super::{Caller, Privilege};
 
 /// The size of the pieces that [`split_into_pieces`] makes.
 const SESSION_PIECE_BYTES: usize = 256;
@@ -80,6 +80,11 @@ where
         let (caller, permit) = match self.authorizer.admit(rule, peer, headers, None).await {
             Ok(admitted) => admitted,
             Err(fault) => return Ok(fault.to_status(None).into_http()),
+        };
+        let request = if caller.privilege == Privilege::Anonymous {
+            request.map(limit_to_anonymous_size)
+        } else {
+            request
         };
 
         if let Some(leader) = self.forwarder.target(rule, &caller, request.headers()) {
@@ -151,6 +156,20 @@ where
         };
         Ok(make_revocable(response, interruption, permit))
     }
+}
+
+/// tonic limits messages for a whole service. That is not enough for the service of agents, which
+/// takes large messages but also has methods that need no credentials.
+fn limit_to_anonymous_size(body: Body) -> Body {
+    /// gRPC puts a flag and the length in front of a message.
+    const HEADER_BYTES: usize = 5;
+    let limited = Limited::new(body, HEADER_BYTES + MAX_ANONYMOUS_MESSAGE);
+    Body::new(limited.map_err(|error| match error.downcast::<Status>() {
+        Ok(status) => *status,
+        Err(_too_long) => Status::out_of_range(format!(
+            "the message is too large: without credentials, the limit is {MAX_ANONYMOUS_MESSAGE} bytes"
+        )),
+    }))
 }
 
 /// Ends the response with the fault that `interruption` yields. Holds `permit` while the body

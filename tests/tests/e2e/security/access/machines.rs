@@ -4,10 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kctl_control_plane::access::MAX_ANONYMOUS_MESSAGE;
 use kctl_net::network::{Tcp, dialer};
 use kctl_net::tls::{Keys, Material, new_key, request_certificate};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto::agent::BootRequest;
+use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use kctl_tests::cluster::Cluster;
@@ -102,6 +105,24 @@ fn certificates_of_a_second_installation_and_of_a_decommissioned_node_are_revoke
     until("the node to join again", || {
         (cluster.json(&["node", "list"])[0]["state"] == "Live").then_some(())
     });
+}
+
+#[test]
+fn a_node_without_a_certificate_cannot_send_a_large_message() {
+    let cluster = Cluster::start(1, 1);
+    let dialer = anonymous_dialer(&cluster);
+    let request = BootRequest {
+        token: "x".repeat(MAX_ANONYMOUS_MESSAGE),
+        ..BootRequest::default()
+    };
+    let status = block_on(async {
+        let channel = dialer.connect(&grpc_url(&cluster), TIMEOUTS).await.unwrap();
+        AgentServiceClient::new(channel)
+            .boot_spec(request)
+            .await
+            .unwrap_err()
+    });
+    assert_eq!(status.code(), tonic::Code::OutOfRange, "{status}");
 }
 
 #[test]

@@ -393,7 +393,7 @@ pub trait Configurations: Entities {
     /// configurations.
     ///
     /// # Errors
-    /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Entities::scan`].
+    /// As [`Entities::scan`].
     async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure>;
 
     /// The schema of a release that this node has run or tested.

@@ -466,7 +466,7 @@ fn explain_missing_plugin(tree: &Tree) -> Fault {
         Some((_, language)) => no_plugin_error(&format!(
             "it contains no Lua plugin; it seems to be a plugin for a plugin server, in {language}"
         ))
-        .hint("kctl installs only Lua plugins; Kong runs others through `pluginserver_names`"),
+        .hint("kctl installs Lua plugins and built Go executables; Kong runs others through `pluginserver_names`"),
         None => no_plugin_error("it contains neither a handler.lua nor a schema.lua of a plugin"),
     }
 }

@@ -37,7 +37,9 @@ struct Row<'a> {
 impl<'a> Quorum<'a> {
     pub fn new(cluster: Option<&'a ClusterView>, own_id: u64) -> Self {
         let members = cluster.map_or(&[][..], |c| &c.members);
-        let voters = members.iter().filter(|m| m.role != MemberRole::Learner);
+        let voters = members
+            .iter()
+            .filter(|m| m.role != MemberRole::Learner && m.role != MemberRole::Joining);
         let majority = voters.clone().count() / 2 + 1;
         let unreachable: Vec<_> = voters
             .clone()

@@ -131,21 +131,19 @@ fn remove_field(values: &mut Value, path: &str) {
 }
 
 /// Sets the field at a path such as `redis.host`, and creates missing records on the way. The error
-/// is the first part of the path whose parent is not a record.
+/// is the name of the field on the way that is not a record.
 fn set_field<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a str> {
-    if values.is_null() {
-        *values = Value::Object(Map::new());
+    let mut field = values;
+    let mut field_name = "config";
+    for part in path.split('.') {
+        if field.is_null() {
+            *field = Value::Object(Map::new());
+        }
+        let record = field.as_object_mut().ok_or(field_name)?;
+        field = record.entry(part).or_insert(Value::Null);
+        field_name = part;
     }
-    let (part, rest) = path
-        .split_once('.')
-        .map_or((path, None), |(part, rest)| (part, Some(rest)));
-    let Value::Object(fields) = values else {
-        return Err(part);
-    };
-    match rest {
-        None => drop(fields.insert(part.to_owned(), new)),
-        Some(rest) => set_field(fields.entry(part).or_insert(Value::Null), rest, new)?,
-    }
+    *field = new;
     Ok(())
 }
 
@@ -221,6 +219,6 @@ mod tests {
             values,
             json!({"minute": 5, "hour": 9, "redis": {"port": 6379, "host": "cache"}})
         );
-        assert_eq!(set_field(&mut values, "minute.x", json!(1)), Err("x"));
+        assert_eq!(set_field(&mut values, "minute.x", json!(1)), Err("minute"));
     }
 }

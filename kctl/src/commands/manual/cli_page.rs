@@ -39,7 +39,7 @@ Any member will do: kctl finds the leader by itself. It shows the context's toke
 ";
 
 /// Environment variables without an option: name, reader, meaning.
-const VARIABLES: [(&str, &str, &str); 15] = [
+const VARIABLES: [(&str, &str, &str); 14] = [
     (
         "KCTL_CONFIG",
         "`kctl`",
@@ -67,7 +67,6 @@ const VARIABLES: [(&str, &str, &str); 15] = [
         "A file with the join token",
     ),
     ("KCTL_GROUP", "`kctl-node-agent run`", "The node's group"),
-    ("KCTL_NODE", "`kctl-node-agent run`", "The node's name"),
     (
         "KCTL_DIR",
         "`kctl-node-agent run`",
@@ -95,8 +94,8 @@ const VARIABLES: [(&str, &str, &str); 15] = [
     ),
     (
         "KCTL_NODE",
-        "[hooks](configuration.md#hooks)",
-        "Set by the agent: the node's name",
+        "`kctl-node-agent run`, [hooks](configuration.md#hooks)",
+        "The node's name. The agent sets it for hooks",
     ),
     (
         "KCTL_HOOK",

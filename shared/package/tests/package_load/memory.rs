@@ -156,7 +156,7 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             "ARCHIVE_TOO_LARGE",
         ),
         (
-            "10 GB of zeros in a foreign file",
+            "large files beside the plugin",
             large_foreign_files(),
             "ARCHIVE_TOO_LARGE",
         ),

@@ -5,7 +5,7 @@
 //! test prints both, so that a failure can be repeated.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kctl_tests::Cluster;
@@ -13,6 +13,7 @@ use kctl_tests::node_invariants::NodeInvariants;
 use kctl_tests::plugins;
 use kctl_tests::process::kill;
 use kctl_tests::random::{SeededRng, env_number};
+use tokio_util::sync::CancellationToken;
 
 const NAME: &str = "tough";
 /// Maximum wait before a kill: about as long as an install on an idle machine.
@@ -40,13 +41,15 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
         .iter()
         .map(|n| NodeInvariants::new(n, NAME, &releases))
         .collect();
-    let done = AtomicBool::new(false);
+    let done = CancellationToken::new();
     let check_count = AtomicUsize::new(0);
 
     // One thread checks the nodes' files, while this one runs operations and kills agents.
     std::thread::scope(|threads| {
+        // The scope waits for the watcher, so a failed assertion has to end it too.
+        let _cancel_on_panic = done.drop_guard_ref();
         let watcher = threads.spawn(|| {
-            while !done.load(Ordering::Relaxed) {
+            while !done.is_cancelled() {
                 for node in &invariants {
                     node.check().unwrap_or_else(|violation| {
                         panic!("{}: {violation}\n{replay_command}", node.conf.display())
@@ -64,7 +67,7 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
             &replay_command,
             &|| watcher.is_finished(),
         );
-        done.store(true, Ordering::Relaxed);
+        done.cancel();
         assert!(watcher.join().is_ok(), "{replay_command}");
         assert!(
             check_count.load(Ordering::Relaxed) > 100,

@@ -7,7 +7,7 @@
 //! `KCTL_TEST_KILLS` sets the number of kills (default 30) and `KCTL_TEST_SEED` their moments. The
 //! test prints both, so that a failure can be repeated.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kctl_tests::Cluster;
@@ -17,6 +17,7 @@ use kctl_tests::plugins;
 use kctl_tests::process::kill;
 use kctl_tests::random::{SeededRng, env_number};
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 const NAME: &str = "tough";
 const NODES: usize = 8;
@@ -145,7 +146,6 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
     let cluster = Cluster::start(3, NODES);
     let source = plugins::working(cluster.temp(), NAME, "1.0.0");
     let releases: [Files; 1] = [plugins::files(&source, NAME)];
-    let done = AtomicBool::new(false);
     let check_count = AtomicUsize::new(0);
     let mut kill_count = 0;
     while kill_count < wanted_kills {
@@ -158,10 +158,12 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             .iter()
             .map(|n| NodeInvariants::new(n, NAME, &releases))
             .collect();
-        done.store(false, Ordering::Relaxed);
+        let done = CancellationToken::new();
         let id = std::thread::scope(|threads| {
+            // The scope waits for the watcher, so a failed assertion has to end it too.
+            let _cancel_on_panic = done.drop_guard_ref();
             let watcher = threads.spawn(|| {
-                while !done.load(Ordering::Relaxed) {
+                while !done.is_cancelled() {
                     check_removal_order(&cluster, &nodes, &invariants)
                         .unwrap_or_else(|violation| panic!("{violation}\n{replay_command}"));
                     check_count.fetch_add(1, Ordering::Relaxed);
@@ -187,7 +189,7 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
 
             // Despite the kills, the removal succeeds.
             let operation = cluster.wait_until_ended(&id);
-            done.store(true, Ordering::Relaxed);
+            done.cancel();
             assert!(
                 watcher.join().is_ok(),
                 "see the panic of the watcher\n{replay_command}"

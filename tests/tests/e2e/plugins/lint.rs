@@ -425,6 +425,7 @@ fn rockspecs_run_without_side_effects() {
     }
 
     let temp = tempfile::tempdir().unwrap();
+    let marker = temp.path().join("a-command-ran");
     let head = "package = 'kong-plugin-probe'\nversion = '1.0.0-1'\nsource = { url = 'git://x' }\n";
     let good = "local n = 'probe'\n\
         build = { modules = { ['kong.plugins.' .. n .. '.handler'] = ('src/%s.lua'):format('h'), \
@@ -452,7 +453,7 @@ fn rockspecs_run_without_side_effects() {
         },
         Case {
             case: "command",
-            source: "os.execute('touch /tmp/kctl-was-here')".into(),
+            source: format!("os.execute('touch {}')", marker.display()),
             code: Some("ROCKSPEC_INVALID"),
         },
         Case {
@@ -489,6 +490,7 @@ fn rockspecs_run_without_side_effects() {
         };
         std::fs::write(root.join("kong-plugin-probe-1.0.0-1.rockspec"), source).unwrap();
         let output = lint(&root, &["-o", "json"]);
+        assert!(!marker.exists(), "{case}");
         let report = &json(&output)[0];
         match code {
             None => {

@@ -4,6 +4,10 @@
 //! 2. Link each finding to the first earlier one that explains it. A warning that causes an error
 //!    becomes an error.
 //! 3. Drop the repairs that the repair of their cause makes needless, or that cannot succeed yet.
+//!
+//! A finding's *subject* is the plugin, key or file that it is about, and `follows` is the code of
+//! its cause. Its `fix` is advice for the user, and its `repair` is what `kctl doctor --fix` does.
+//! `can_fix` says that it has a repair, and `asks` that the user must agree to it.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -12,16 +16,12 @@ use kctl_shared::codes::Code;
 
 use super::{Finding, LUA_READ_ERROR, Repair, Severity};
 
-/// Codes in the order in which Kong itself would hit the problems: executable, configuration file,
-/// environment, disk, database, plugins in use, plugin files, loading them, processes, their
+/// Codes in the order in which Kong itself would hit the problems: executable, disk, configuration
+/// file, environment, database, plugin files, loading them, plugins in use, processes, their
 /// answers.
 const LAYERS: &[&[Code]] = &[
     EXECUTABLE,
-    &[
-        Code::DISK_FULL,
-        Code::PREFIX_NOT_WRITABLE,
-        Code::PREFIX_UNREADABLE,
-    ],
+    PREFIX,
     CONF_FILE,
     &[Code::WRONG_CONF],
     CONF_LINES,
@@ -89,6 +89,12 @@ const EXECUTABLE: &[Code] = &[
     Code::KONG_VERSION_UNKNOWN,
     Code::KONG_VERSION_UNSUPPORTED,
 ];
+/// Kong cannot use its prefix, the directory for its runtime files.
+const PREFIX: &[Code] = &[
+    Code::DISK_FULL,
+    Code::PREFIX_NOT_WRITABLE,
+    Code::PREFIX_UNREADABLE,
+];
 /// kong.conf as a whole is unusable.
 const CONF_FILE: &[Code] = &[
     Code::CONF_MISSING,
@@ -129,160 +135,260 @@ const LOAD_ERRORS: &[Code] = &[
     Code::INIT_WORKER_FAILED,
     Code::ADMIN_API_BROKEN,
 ];
-/// What users see when Kong cannot load the list of plugins.
-const SYMPTOMS: &[Code] = &[
+/// Kong does not start, reload or become ready. These findings do not say why.
+const GENERAL_SYMPTOMS: &[Code] = &[
     Code::RELOAD_NOT_TAKEN,
     Code::STALE_ITERATOR,
     Code::NOT_READY,
     Code::RESTART_WOULD_FAIL,
     Code::KONG_DOWN,
 ];
-
-/// The steps at which a change of kong.conf can be stuck.
+/// An edit of kong.conf still awaits `kong prepare`, or the reload after that.
 const STUCK_CHANGE: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED];
+const MISSING_FILES: &[Code] = &[Code::NO_HANDLER, Code::NO_SCHEMA];
+const DAMAGED_FILES: &[Code] = &[
+    Code::FILES_UNREADABLE,
+    Code::LINK_DANGLING,
+    Code::FILES_CHANGED,
+];
+/// The errors that result if Kong misreads a plugin's name or path in kong.conf.
+const PLUGIN_NOT_FOUND: &[Code] = &[
+    Code::NO_HANDLER,
+    Code::NO_SCHEMA,
+    Code::IN_USE_NOT_ENABLED,
+    Code::DECLARATIVE_CONFIG_INVALID,
+];
 
-/// Whether `cause` explains `effect`. This is a table with one arm for each kind of cause, roughly
-/// in the order of [`LAYERS`]. The *subject* of a finding is the plugin, key or file that it is
-/// about. A cause that concerns one plugin explains only the errors of that plugin.
+/// Each of the `causes` explains every code in the lists of `effects`.
+struct Rule {
+    causes: &'static [Code],
+    effects: &'static [&'static [Code]],
+}
+
+/// The links that depend only on the codes of two findings.
+const RULES: &[Rule] = &[
+    // Kong cannot prepare any configuration.
+    Rule {
+        causes: EXECUTABLE,
+        effects: &[&[Code::CONF_REFUSED]],
+    },
+    Rule {
+        causes: PREFIX,
+        effects: &[
+            GENERAL_SYMPTOMS,
+            &[
+                Code::NOT_PREPARED,
+                Code::CONF_REFUSED,
+                Code::PREPARED_NOT_RELOADED,
+            ],
+        ],
+    },
+    Rule {
+        causes: CONF_FILE,
+        effects: &[GENERAL_SYMPTOMS, &[Code::NOT_PREPARED, Code::CONF_REFUSED]],
+    },
+    // Kong reads other settings than the user meant.
+    Rule {
+        causes: &[Code::WRONG_CONF],
+        effects: &[
+            GENERAL_SYMPTOMS,
+            LOAD_ERRORS,
+            STUCK_CHANGE,
+            &[
+                Code::IN_USE_NOT_ENABLED,
+                Code::CONF_NOT_IN_EFFECT,
+                Code::NOT_PREPARED,
+            ],
+        ],
+    },
+    Rule {
+        causes: CONF_LINES,
+        effects: &[GENERAL_SYMPTOMS, STUCK_CHANGE],
+    },
+    Rule {
+        causes: &[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF],
+        effects: &[PLUGIN_NOT_FOUND],
+    },
+    Rule {
+        causes: &[Code::ENV_OVERRIDES_CONF],
+        effects: &[
+            GENERAL_SYMPTOMS,
+            &[Code::IN_USE_NOT_ENABLED, Code::CONF_NOT_IN_EFFECT],
+        ],
+    },
+    Rule {
+        causes: &[Code::LUA_PATH_MISWRITTEN],
+        effects: &[&[Code::PLUGIN_ELSEWHERE]],
+    },
+    Rule {
+        causes: &[Code::PLUGIN_SERVER_MISSING],
+        effects: &[MISSING_FILES],
+    },
+    // Kong rejects its settings, or lacks its database.
+    Rule {
+        causes: &[
+            Code::NGINX_DIRECTIVE_INVALID,
+            Code::CONF_REFUSED,
+            Code::KONG_ENV_OWNER,
+        ],
+        effects: &[
+            GENERAL_SYMPTOMS,
+            STUCK_CHANGE,
+            &[Code::CONF_NOT_IN_EFFECT, Code::NOT_PREPARED],
+        ],
+    },
+    Rule {
+        causes: DATABASE,
+        effects: &[GENERAL_SYMPTOMS, STUCK_CHANGE, &[Code::ADMIN_API_BROKEN]],
+    },
+    // Leftovers of a former Kong keep a new one from starting.
+    Rule {
+        causes: &[Code::ORPHAN_WORKERS],
+        effects: &[&[
+            Code::KONG_DOWN,
+            Code::STALE_PID_FILE,
+            Code::NGINX_DIRECTIVE_INVALID,
+        ]],
+    },
+    Rule {
+        causes: &[Code::STALE_PID_FILE],
+        effects: &[&[Code::KONG_DOWN]],
+    },
+    // The list of plugins does not load.
+    Rule {
+        causes: DAMAGED_FILES,
+        effects: &[GENERAL_SYMPTOMS],
+    },
+    Rule {
+        causes: LOAD_ERRORS,
+        effects: &[
+            GENERAL_SYMPTOMS,
+            STUCK_CHANGE,
+            &[Code::DECLARATIVE_CONFIG_INVALID],
+        ],
+    },
+    Rule {
+        causes: &[Code::IN_USE_NOT_ENABLED],
+        effects: &[
+            GENERAL_SYMPTOMS,
+            STUCK_CHANGE,
+            &[Code::DECLARATIVE_CONFIG_INVALID],
+        ],
+    },
+    Rule {
+        causes: &[Code::MIGRATIONS_PENDING, Code::DECLARATIVE_CONFIG_INVALID],
+        effects: &[GENERAL_SYMPTOMS],
+    },
+    // The running Kong has not taken a change.
+    Rule {
+        causes: &[Code::CONF_NOT_PREPARED],
+        effects: &[&[
+            Code::IN_USE_NOT_ENABLED,
+            Code::PREPARED_NOT_RELOADED,
+            Code::CONF_NOT_IN_EFFECT,
+        ]],
+    },
+    Rule {
+        causes: &[Code::PREPARED_NOT_RELOADED],
+        effects: &[&[Code::STALE_ITERATOR]],
+    },
+    Rule {
+        causes: &[Code::KONG_STOPPED],
+        effects: &[&[Code::ADMIN_API_UNREACHABLE, Code::NOT_READY]],
+    },
+    Rule {
+        causes: &[Code::RELOAD_NOT_TAKEN],
+        effects: &[&[
+            Code::NOT_READY,
+            Code::PREPARED_NOT_RELOADED,
+            Code::RESTART_WOULD_FAIL,
+        ]],
+    },
+];
+
+/// Whether `cause` explains `effect`.
 fn explains(cause: &Finding, effect: &Finding) -> bool {
-    let code = &effect.code;
-    let is_symptom = SYMPTOMS.contains(code);
-    let is_load_error = LOAD_ERRORS.contains(code);
-    let is_stuck_change = STUCK_CHANGE.contains(code);
-    let is_missing_file = matches!(code, Code::NO_HANDLER | Code::NO_SCHEMA);
-    let has_same_subject =
-        cause.subject.is_none() || effect.subject.is_none() || cause.subject == effect.subject;
-
-    // Any finding whose repair corrects the Lua path may explain why Lua misses a plugin.
-    if *code == Code::PLUGIN_ELSEWHERE && repairs_lua_path(cause) {
+    // The plugin's files are outside the Lua path, and the cause's repair corrects that path.
+    if effect.code == Code::PLUGIN_ELSEWHERE && repairs_lua_path(cause) {
         return true;
     }
 
+    // For `CONF_KEY_TWICE`, the rules below assume that the repeated key is the list of plugins.
+    // Any other key is the finding's subject, and can explain only that a plugin's files are
+    // missing.
+    let repeats_other_key = cause.code == Code::CONF_KEY_TWICE && cause.subject.is_some();
+    if repeats_other_key {
+        return MISSING_FILES.contains(&effect.code)
+            && effect.subject.is_some()
+            && mentions_subject(cause, effect);
+    }
+
+    is_linked_by_rule(&cause.code, &effect.code)
+        || is_linked_by_error_text(cause, effect)
+        || is_linked_by_subject(cause, effect)
+}
+
+fn is_linked_by_rule(cause: &Code, effect: &Code) -> bool {
+    // A broken Admin API counts as a load error itself, but any other load error explains it.
+    if *effect == Code::ADMIN_API_BROKEN && LOAD_ERRORS.contains(cause) {
+        return cause != effect;
+    }
+    RULES.iter().any(|rule| {
+        rule.causes.contains(cause) && rule.effects.iter().any(|codes| codes.contains(effect))
+    })
+}
+
+/// Whether `cause` is a wrong value in kong.conf, and the error in `effect` points to that value.
+fn is_linked_by_error_text(cause: &Finding, effect: &Finding) -> bool {
+    let is_load_error = LOAD_ERRORS.contains(&effect.code);
+    match (&cause.code, &effect.code) {
+        // A cut value has a repair only if the database has rejected that value.
+        (Code::CONF_VALUE_CUT, Code::DATABASE_UNREACHABLE) => cause.repair.is_some(),
+        (Code::CONF_VALUE_CUT, Code::CONF_REFUSED | Code::NGINX_DIRECTIVE_INVALID) => {
+            let key = cause.subject.as_deref().unwrap_or_default();
+            kong_error_contains(effect, key)
+        }
+        (Code::LUA_PATH_MISWRITTEN, Code::CONF_REFUSED) => {
+            kong_error_contains(effect, LUA_READ_ERROR)
+        }
+        (Code::LUA_PATH_MISWRITTEN, _) if is_load_error => {
+            kong_error_contains(effect, LUA_READ_ERROR)
+        }
+        (Code::PLUGIN_SERVER_MISSING, Code::CONF_REFUSED) => {
+            kong_error_contains(effect, "pluginserver")
+        }
+        (Code::PLUGIN_SERVER_MISSING, _) if is_load_error => {
+            kong_error_contains(effect, "external plugin")
+                || kong_error_contains(effect, "plugin info")
+        }
+        _ => false,
+    }
+}
+
+/// Whether `cause` affects only certain plugins, and `effect` is an error of one of them.
+fn is_linked_by_subject(cause: &Finding, effect: &Finding) -> bool {
+    let is_load_error = LOAD_ERRORS.contains(&effect.code);
+    // A finding without a subject may be about any plugin.
+    let may_share_subject =
+        cause.subject.is_none() || effect.subject.is_none() || cause.subject == effect.subject;
+
     match &cause.code {
-        // A single value in kong.conf is wrong.
-        Code::CONF_VALUE_CUT => match code {
-            // The cause has a repair only if the database rejects the value that Kong reads.
-            Code::DATABASE_UNREACHABLE => cause.repair.is_some(),
-            // Kong names the setting that it rejects.
-            Code::CONF_REFUSED | Code::NGINX_DIRECTIVE_INVALID => {
-                quotes_kong(effect, cause.subject.as_deref().unwrap_or_default())
-            }
-            _ => false,
-        },
-        Code::LUA_PATH_MISWRITTEN => match code {
-            Code::PLUGIN_ELSEWHERE => true,
-            Code::CONF_REFUSED => quotes_kong(effect, LUA_READ_ERROR),
-            _ => is_load_error && quotes_kong(effect, LUA_READ_ERROR),
-        },
-        Code::PLUGIN_SERVER_MISSING => match code {
-            Code::NO_HANDLER | Code::NO_SCHEMA => true,
-            Code::PLUGIN_SERVER_DOWN => has_same_subject,
-            Code::CONF_REFUSED => quotes_kong(effect, "pluginserver"),
-            _ => {
-                is_load_error
-                    && (quotes_kong(effect, "external plugin")
-                        || quotes_kong(effect, "plugin info"))
-            }
-        },
-
-        // Kong cannot prepare any configuration.
-        cause_code if EXECUTABLE.contains(cause_code) => *code == Code::CONF_REFUSED,
-        cause_code if CONF_FILE.contains(cause_code) => {
-            is_symptom || matches!(code, Code::NOT_PREPARED | Code::CONF_REFUSED)
+        code if CONF_LINES.contains(code) => {
+            PLUGIN_NOT_FOUND.contains(&effect.code) && mentions_subject(cause, effect)
         }
-        Code::DISK_FULL | Code::PREFIX_NOT_WRITABLE | Code::PREFIX_UNREADABLE => {
-            is_symptom
-                || matches!(
-                    code,
-                    Code::NOT_PREPARED | Code::CONF_REFUSED | Code::PREPARED_NOT_RELOADED
-                )
+        Code::ENV_OVERRIDES_CONF => is_load_error && mentions_subject(cause, effect),
+        code if DAMAGED_FILES.contains(code) => is_load_error && may_share_subject,
+        Code::OLD_STYLE_PLUGIN | Code::FILES_SHADOWED => is_load_error && may_share_subject,
+        Code::PLUGIN_SERVER_MISSING => effect.code == Code::PLUGIN_SERVER_DOWN && may_share_subject,
+        // A shell's `LUA_PATH` matters only if Kong needs it to find a plugin, the subject.
+        Code::LUA_PATH_LEAKED if cause.subject.is_some() => {
+            GENERAL_SYMPTOMS.contains(&effect.code)
+                || (is_load_error && cause.subject == effect.subject)
         }
-
-        // Kong reads other settings than the user meant.
-        Code::WRONG_CONF => {
-            is_symptom
-                || is_load_error
-                || is_stuck_change
-                || matches!(
-                    code,
-                    Code::IN_USE_NOT_ENABLED | Code::CONF_NOT_IN_EFFECT | Code::NOT_PREPARED
-                )
+        // If the failed `init_worker` names a plugin, that plugin is at fault instead.
+        Code::IN_USE_NOT_ENABLED => {
+            effect.code == Code::INIT_WORKER_FAILED && effect.subject.is_none()
         }
-        // This finding has a subject unless the repeated key is the list of plugins. Such a key
-        // explains only the missing files of plugins that the finding mentions.
-        Code::CONF_KEY_TWICE if cause.subject.is_some() => {
-            is_missing_file && effect.subject.is_some() && mentions_subject(cause, effect)
-        }
-        cause_code if CONF_LINES.contains(cause_code) => {
-            let lacks_plugin = is_missing_file
-                || matches!(
-                    code,
-                    Code::IN_USE_NOT_ENABLED | Code::DECLARATIVE_CONFIG_INVALID
-                );
-            let disables_all = matches!(cause_code, Code::PLUGINS_EMPTY | Code::PLUGINS_OFF);
-            is_symptom
-                || is_stuck_change
-                || (lacks_plugin && (disables_all || mentions_subject(cause, effect)))
-        }
-        Code::ENV_OVERRIDES_CONF => {
-            is_symptom
-                || matches!(code, Code::IN_USE_NOT_ENABLED | Code::CONF_NOT_IN_EFFECT)
-                || (is_load_error && mentions_subject(cause, effect))
-        }
-
-        // Kong rejects its settings, or lacks its database.
-        Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => {
-            is_symptom
-                || is_stuck_change
-                || matches!(code, Code::CONF_NOT_IN_EFFECT | Code::NOT_PREPARED)
-        }
-        cause_code if DATABASE.contains(cause_code) => {
-            is_symptom || is_stuck_change || *code == Code::ADMIN_API_BROKEN
-        }
-
-        // Leftovers of a former Kong keep a new one from starting.
-        Code::ORPHAN_WORKERS => matches!(
-            code,
-            Code::KONG_DOWN | Code::STALE_PID_FILE | Code::NGINX_DIRECTIVE_INVALID
-        ),
-        Code::STALE_PID_FILE => *code == Code::KONG_DOWN,
-
-        // Kong gets no files for a plugin, or the wrong ones.
-        Code::FILES_UNREADABLE | Code::LINK_DANGLING | Code::FILES_CHANGED => {
-            is_symptom || (has_same_subject && is_load_error)
-        }
-        Code::OLD_STYLE_PLUGIN | Code::FILES_SHADOWED => has_same_subject && is_load_error,
-        // The subject is a plugin that Kong finds only through a shell's `LUA_PATH`. Without such a
-        // plugin, the finding explains nothing.
-        Code::LUA_PATH_LEAKED => {
-            cause.subject.is_some()
-                && (is_symptom || (cause.subject == effect.subject && is_load_error))
-        }
-
-        // The list of plugins does not load.
-        Code::MIGRATIONS_PENDING | Code::DECLARATIVE_CONFIG_INVALID => is_symptom,
-        Code::IN_USE_NOT_ENABLED => match code {
-            Code::DECLARATIVE_CONFIG_INVALID => true,
-            Code::INIT_WORKER_FAILED => effect.subject.is_none(),
-            _ => is_symptom || is_stuck_change,
-        },
-        cause_code if LOAD_ERRORS.contains(cause_code) => match code {
-            Code::DECLARATIVE_CONFIG_INVALID => true,
-            Code::ADMIN_API_BROKEN => *cause_code != Code::ADMIN_API_BROKEN,
-            _ => is_symptom || is_stuck_change,
-        },
-
-        // The running Kong has not taken a change.
-        Code::CONF_NOT_PREPARED => matches!(
-            code,
-            Code::IN_USE_NOT_ENABLED | Code::PREPARED_NOT_RELOADED | Code::CONF_NOT_IN_EFFECT
-        ),
-        Code::PREPARED_NOT_RELOADED => *code == Code::STALE_ITERATOR,
-        Code::KONG_STOPPED => matches!(code, Code::ADMIN_API_UNREACHABLE | Code::NOT_READY),
-        Code::RELOAD_NOT_TAKEN => matches!(
-            code,
-            Code::NOT_READY | Code::PREPARED_NOT_RELOADED | Code::RESTART_WOULD_FAIL
-        ),
         _ => false,
     }
 }
@@ -296,7 +402,7 @@ fn mentions_subject(cause: &Finding, effect: &Finding) -> bool {
 }
 
 /// Whether Kong's own message in the finding contains `phrase`.
-fn quotes_kong(finding: &Finding, phrase: &str) -> bool {
+fn kong_error_contains(finding: &Finding, phrase: &str) -> bool {
     finding
         .kong_says
         .as_ref()
@@ -391,6 +497,7 @@ fn drop_needless_repairs(findings: &mut [Finding]) {
         else {
             continue;
         };
+        // `Repair::Load` edits nothing and only makes Kong load kong.conf, so it can stay.
         let does_more_than_load = finding
             .repair
             .as_ref()
@@ -404,7 +511,8 @@ fn drop_needless_repairs(findings: &mut [Finding]) {
     }
 }
 
-/// Drops the repairs that load kong.conf, if an error that stays would make Kong reject it.
+/// Drops the repairs that load kong.conf, if an error that `--fix` leaves would make Kong reject
+/// it.
 fn drop_blocked_repairs(findings: &mut [Finding]) {
     let Some(blocker) = findings
         .iter()
@@ -429,15 +537,16 @@ fn drop_blocked_repairs(findings: &mut [Finding]) {
 /// Whether the finding is a root cause that `--fix` leaves, and that keeps Kong from loading.
 fn blocks_repairs(finding: &Finding) -> bool {
     let is_root_cause = finding.severity == Severity::Error && finding.follows.is_none();
-    // Migrations run only with `--migrations`, so they count as an error that stays.
-    let stays = !finding.can_fix || finding.repair == Some(Repair::Migrate);
-    is_root_cause && stays && prevents_loading(&finding.code)
+    // Migrations run only with `--migrations`, so `--fix` alone does not repair them.
+    let remains_after_fix = !finding.can_fix || finding.repair == Some(Repair::Migrate);
+    is_root_cause && remains_after_fix && prevents_loading(&finding.code)
 }
 
 /// Whether an error with this code keeps Kong from loading any list of plugins.
 fn prevents_loading(code: &Code) -> bool {
-    // The layers before `WRONG_CONF` are the executable, the prefix, and kong.conf as a whole.
-    layer(code) < layer(&Code::WRONG_CONF)
+    EXECUTABLE.contains(code)
+        || PREFIX.contains(code)
+        || CONF_FILE.contains(code)
         || DATABASE.contains(code)
         || LOAD_ERRORS.contains(code)
         || matches!(

@@ -1,5 +1,9 @@
 //! Lists the checks that passed, for the doctor's output. A check has passed if its facts could be
 //! gathered, and no finding has one of its codes.
+//!
+//! A fact is `None` if it could not be gathered. `rendered` is the result of a trial `kong
+//! prepare`, `prepared` is the configuration in Kong's real prefix, and `root` is the answer to
+//! `GET /`. A *scratch Kong* is a temporary second Kong that tests whether the plugins load.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_node_agent::gateway::admin_api::Readiness;
@@ -124,7 +128,8 @@ fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = Vec::new();
     // The database is checked right before the scratch Kong runs.
-    let was_database_checked = facts.database.is_used && facts.load_failures.is_some();
+    let has_scratch_kong_run = facts.load_failures.is_some();
+    let was_database_checked = facts.database.is_used && has_scratch_kong_run;
     if was_database_checked
         && has_none(findings, DATABASE)
         && has_none(

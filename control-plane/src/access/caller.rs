@@ -1,8 +1,8 @@
 //! The caller of the current request, for the handlers whose decision depends on more than the
 //! method.
 //!
-//! A token for one group is checked where commands are proposed, by the subjects of their audit
-//! records. Handlers that reach an agent or a group's stored configurations check it with
+//! A person's token may be limited to one group. [`ensure_command_allowed`] enforces that for
+//! proposed commands. Handlers that reach an agent or a group's stored configurations check it with
 //! [`ensure_group_allowed`].
 //!
 //! Only the task of a gRPC request has a caller. In a spawned task, a response stream or an HTTP

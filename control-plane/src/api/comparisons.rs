@@ -117,7 +117,8 @@ fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupN
     let group = &state.nodes.get(&node)?.group;
     let configs = &state.groups.get(group)?.configs;
     let (applier, current_grant) = configs.applier.as_ref()?;
-    // With declarative files, every node applies the set to its own file.
+    // One node, the applier, writes to a database. With declarative files, every node applies the
+    // set to its own file.
     let may_apply = *applier == node || configs.in_files;
     if !may_apply || *current_grant != grant {
         return None;
@@ -126,16 +127,12 @@ fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupN
 }
 
 impl Api {
-    /// Has an agent of the group answer the question.
-    ///
-    /// # Errors
-    /// `ADMIN_API_UNREACHABLE` when no node can answer, or the reason of the last node that was
-    /// asked.
-    pub(super) async fn ask_about_configs(
+    /// Lists the nodes that can answer the question. Fails if only outdated agents could.
+    fn find_nodes_to_ask(
         &self,
         group: &GroupName,
         question: &Question,
-    ) -> Result<Answer, Fault> {
+    ) -> Result<Vec<NodeId>, Fault> {
         let now = Timestamp::now();
         let mut candidates: Vec<NodeId> = self.publisher.view(|sources| {
             let nodes = sources.state.staying_nodes_of(group).map(|(node, _)| node);
@@ -144,25 +141,41 @@ impl Api {
                 .cloned()
                 .collect()
         });
-        let message = format!("no node of group {group} with a running Admin API can be reached");
-        let mut last_error =
-            Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
 
         // Agents below feature level 3 do not know `blind`, and would compare the secret values.
         if question.blind
-            && let Some(first) = candidates.first()
+            && let Some(first) = candidates.first().cloned()
         {
-            let message = format!(
-                "comparing with the role viewer needs feature level 3, but the agent of {first} \
-                 is older"
-            );
-            last_error = Fault::new(Code::FEATURE_LEVEL, message)
-                .hint(format!("upgrade an agent of group {group}"));
             self.inventory.with_fleet(|fleet| {
                 candidates.retain(|node| fleet.level(node) >= Some(Level::THREE))
             });
+            if candidates.is_empty() {
+                let message = format!(
+                    "comparing with the role viewer needs feature level 3, but the agent of \
+                     {first} is older"
+                );
+                return Err(Fault::new(Code::FEATURE_LEVEL, message)
+                    .hint(format!("upgrade an agent of group {group}")));
+            }
         }
+        Ok(candidates)
+    }
+
+    /// Has an agent of the group answer the question.
+    ///
+    /// # Errors
+    /// `ADMIN_API_UNREACHABLE` or `FEATURE_LEVEL` when no node can answer, or the reason of the
+    /// last node that was asked.
+    pub(super) async fn ask_about_configs(
+        &self,
+        group: &GroupName,
+        question: &Question,
+    ) -> Result<Answer, Fault> {
+        let candidates = self.find_nodes_to_ask(group, question)?;
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
+        let message = format!("no node of group {group} with a running Admin API can be reached");
+        let mut last_error =
+            Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
 
         for (position, node) in candidates.iter().enumerate().take(MAX_NODES_ASKED) {
             match self.ask_node(node.clone(), bytes.clone()).await {
@@ -219,12 +232,12 @@ impl Api {
 
     async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Answer, Fault> {
         let (answer, receiver) = oneshot::channel();
-        let question = self.comparisons.register(PendingComparison {
+        let id = self.comparisons.register(PendingComparison {
             node: node.clone(),
             question,
             answer,
         });
-        self.ask_agent(&node, AgentRequest::Configs { question })?;
+        self.ask_agent(&node, AgentRequest::Configs { question: id })?;
 
         let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_TIMEOUT, receiver).await else {
             let message = format!("the agent of node {node} did not answer");

@@ -60,6 +60,7 @@ impl InterventionRequest {
             Self::Excuse { node } => Intervention::Excuse {
                 node: request::parse_node(node)?,
             },
+            // Members below feature level 5 do not know `Intervention::Undo`.
             Self::Undo if operation.phase == Phase::RollingBack && state.level() >= Level::FIVE => {
                 Intervention::Undo
             }
@@ -108,7 +109,9 @@ impl Api {
         let batch_request_id = request::parse_request_id(&request.request_id)?;
         let mut results = Vec::new();
         for id in batch {
-            let request_id = derive_request_id(&batch_request_id, "", &id);
+            // An operation's id is unique even without its group.
+            let no_group = "";
+            let request_id = derive_request_id(&batch_request_id, no_group, &id);
             let part = v1::StepInRequest {
                 request_id,
                 id,

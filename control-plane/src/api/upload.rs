@@ -2,6 +2,10 @@
 //!
 //! The leader checks an upload against its header, and stores it on a majority of members. Only
 //! then does it commit the release, so that the loss of a minority cannot lose a release's files.
+//!
+//! An *artifact* is the tar of a release. An upload brings it ready-made, while for an *import* the
+//! leader packs it. An *origin* names the rock and the rocks server that the plugin, or a library
+//! packed with it, came from.
 
 use std::pin::Pin;
 
@@ -87,7 +91,8 @@ impl Api {
         mut release: Release,
         artifact: Blob,
     ) -> Result<v1::UploadResponse, Fault> {
-        // Older members cannot store the origins, and the install does not need them.
+        // The feature level says what all members can store: the plugin's origin from level 3, and
+        // those of its libraries from level 4. An install works without them.
         let level = self.consensus.with_state(|state| state.level());
         if level < Level::THREE {
             release.origin = None;

@@ -1,5 +1,5 @@
-//! Detects a member that returns under its old id with another store. It has forgotten its votes
-//! and entries, so Raft is not safe with it (I18: a member id is never reused).
+//! Detects a member that returns under its old id with another *store*, the Raft data on its disk.
+//! It has forgotten its votes and entries, so Raft is not safe with it (I18 in ARCHITECTURE.md).
 //!
 //! Each store has a random id. The *roster* has the first store id that this member learned for
 //! each member, and every message names the stores that its sender expects at both ends.
@@ -33,6 +33,7 @@ pub(super) type StoreIds = BTreeMap<u64, u64>;
 struct RosterRecord {
     /// The id of this store.
     own: u64,
+    /// The roster itself.
     known: StoreIds,
     /// The member never starts on this store again, not even while the members that rejected it are
     /// down.
@@ -51,7 +52,7 @@ enum Participation {
 pub(super) struct Roster {
     pub member: u64,
     /// The log was empty when this member started.
-    is_new: bool,
+    started_empty: bool,
     /// Weak, because a connection may outlive the member.
     disk: Weak<dyn Disk>,
     record: Mutex<RosterRecord>,
@@ -67,7 +68,7 @@ impl Roster {
         path: &Path,
         disk: &Arc<dyn Disk>,
         member: u64,
-        is_new: bool,
+        started_empty: bool,
     ) -> Result<Self, Fault> {
         let stored = disk
             .scan(KEY)
@@ -75,7 +76,7 @@ impl Roster {
         let record: RosterRecord = match stored.map_err(|e| corrupt(path, e))? {
             Some(record) => record,
             None => {
-                let own = if is_new {
+                let own = if started_empty {
                     rand::random_range(UNNAMED + 1..u64::MAX)
                 } else {
                     UNNAMED
@@ -95,7 +96,7 @@ impl Roster {
         let participation = watch::Sender::new(Participation::Pending);
         Ok(Self {
             member,
-            is_new,
+            started_empty,
             disk: Arc::downgrade(disk),
             record: Mutex::new(record),
             participation,
@@ -155,21 +156,23 @@ impl Roster {
             })
     }
 
-    /// Rejects this member if another one knows it by another store.
+    /// Compares this member's store id with the one that a peer has `expected`. On a mismatch, this
+    /// member stops taking part in the cluster.
     ///
     /// # Errors
     /// `MEMBER_ID_REUSED`.
     pub(super) fn check_own(&self, expected: u64) -> Result<(), Fault> {
         // The others record `UNNAMED` for a member that runs an older build, even if its store has
         // an id. That is no mismatch, unless this store is new.
-        let is_known_as_unnamed = expected == UNNAMED && !self.is_new;
+        let is_known_as_unnamed = expected == UNNAMED && !self.started_empty;
         if expected == self.record().own || is_known_as_unnamed {
             return Ok(());
         }
         Err(self.reject())
     }
 
-    /// Rejects a message of a member that this one knows by another store.
+    /// Rejects a message if the roster has another store id for its sender. [`UNNAMED`] in the
+    /// roster matches every id.
     ///
     /// # Errors
     /// `MEMBER_ID_REUSED`.
@@ -184,9 +187,9 @@ impl Roster {
 
     /// Ends this member's part in the cluster. Returns the fault with which it must end.
     pub(super) fn reject(&self) -> Fault {
-        // Only a new store is rejected for good. One with a log may start again, because the
-        // objection may come from a forgotten member of a former cluster.
-        if let Err(fault) = self.update(|record| record.rejected = self.is_new) {
+        // Record the rejection only for a store that started empty. A store with a log may try
+        // again at its next start, because the peer may be a stray member of a former cluster.
+        if let Err(fault) = self.update(|record| record.rejected = self.started_empty) {
             tracing::warn!(%fault, "cannot record that this member was rejected");
         }
         self.end(reused_id_fault(self.member));

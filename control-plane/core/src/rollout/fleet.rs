@@ -5,6 +5,8 @@
 //! starts with an empty one, and gives the agents a grace period to report.
 //!
 //! An agent identifies its *installation* by a random `nonce`, and counts its *starts* in `boot`.
+//! It talks to the leader over one gRPC *stream*. An *entity task* tells an agent to scan, delete
+//! or re-create a plugin's configurations in Kong, which it may do only while it has a lease.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -33,11 +35,12 @@ pub const SUSPECT_MS: u64 = 10_000;
 pub const LOST_MS: u64 = 15_000;
 /// How long after an election a node that has not reported yet counts as unknown rather than lost.
 pub const GRACE_MS: u64 = 30_000;
-/// A stream that ends this soon after a sign of life was closed by the other side. A cut one times
-/// out only after ten seconds.
+/// If a stream ends this soon after a sign of life, the agent has closed it. After a network
+/// failure, a stream takes ten seconds to time out.
 const HANG_UP_MS: u64 = 8_000;
-/// How long a person can approve an unregistered agent after its last try.
-const REFUSED_MS: u64 = 3_600_000;
+/// How long the leader remembers a rejected agent of an unknown node, so that a person can approve
+/// it.
+const REMEMBER_REJECTED_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Fleet {
@@ -129,13 +132,19 @@ pub fn find_reject_reason(
     }
 
     // Start numbers and generations only grow, so a lower one means that the agent has lost state.
-    // A generation from before this installation was accepted does not count.
-    let has_older_start = boot < existing.boot;
-    let is_generation_comparable = known_generation > existing.since.index;
-    let has_older_spec = is_generation_comparable && generation < known_generation;
-    let has_old_state = (has_older_spec || has_outdated_state(state, node, generation))
-        && !Mutant::OldStateAccepted.is_planted();
-    (has_older_start || has_old_state).then_some(RejectReason::RolledBack)
+    if boot < existing.boot {
+        return Some(RejectReason::RolledBack);
+    }
+    if Mutant::OldStateAccepted.is_planted() {
+        return None;
+    }
+
+    // Generations are log indexes. One from before this installation was accepted does not count.
+    let accepted_at_index = existing.since.index;
+    let is_behind_own_report =
+        known_generation > accepted_at_index && generation < known_generation;
+    let is_behind_verified_step = has_outdated_state(state, node, generation);
+    (is_behind_own_report || is_behind_verified_step).then_some(RejectReason::RolledBack)
 }
 
 impl RejectedAgent {
@@ -162,6 +171,7 @@ impl RejectedAgent {
             return Err(Fault::new(Code::NODE_ID_IN_USE, message)
                 .hint("stop that agent first, or give one of the two another node id"));
         }
+        // This makes the approval void if another installation is accepted first.
         let since = Some(known_since(state, &node));
         let change = NodeChange::Readmit {
             nonce: self.nonce,
@@ -186,15 +196,15 @@ pub struct AgentReport {
     pub last_seen: Timestamp,
     /// When the node's latest stream ended.
     pub closed_at: Option<Timestamp>,
-    /// The agent may still act on an entity task until then, if the acknowledgement reached it.
+    /// The end of the agent's lease for an entity task, assuming that the last renewal reached it.
     pub lease_until: Timestamp,
     /// Since when the entity task's scans have been empty.
     pub empty_since: Option<Timestamp>,
-    /// Since when its Kong has not been running, or not been ready although it had its database.
+    /// Since when its Kong has been down or not ready. A database outage does not count.
     pub unhealthy_since: Option<Timestamp>,
     /// When its Kong last lost its database, or got it back.
     pub database_changed_at: Timestamp,
-    /// When the timeline in the status arrived. That is its end on this member's clock.
+    /// When the newest traffic figures arrived, by this member's clock.
     pub measured_at: Timestamp,
     pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
@@ -210,7 +220,7 @@ pub struct AgentReport {
 pub struct AgentBuild {
     /// Shared: thousands of agents have the same.
     pub version: Arc<str>,
-    /// `None`: one of the two builds of 0.1.0.
+    /// The feature level that the agent announced. Agents of version 0.1.0 announce none.
     pub level: Option<Level>,
     /// The agent runs in Kong's container, so an agent that stays away means that Kong is not
     /// running.
@@ -243,7 +253,8 @@ impl AgentReport {
     /// Stores a new status, and since when the node's Kong has not been serving.
     pub fn set_status(&mut self, status: NodeStatus, now: Timestamp) {
         let has_database = status.database_outage().is_none();
-        if has_database != self.status.database_outage().is_none() {
+        let had_database = self.status.database_outage().is_none();
+        if has_database != had_database {
             self.database_changed_at = now;
         }
 
@@ -353,15 +364,17 @@ impl Fleet {
                 .is_some_and(|status| status.kong.state == KongState::Running)
     }
 
-    /// Whether a silent ephemeral node has probably ended or not started yet, and is not cut off. A
-    /// node that has never reported to this leader may have stopped while no member answered.
+    /// Whether a silent ephemeral node has probably ended or not started yet. Otherwise its Kong
+    /// may still serve behind a network failure.
     pub fn is_absent(&self, node: &NodeId) -> bool {
-        self.reports.get(node).is_none_or(|report| {
-            let has_hung_up = report
-                .closed_at
-                .is_some_and(|at| at.since(report.last_seen) < HANG_UP_MS);
-            has_hung_up && report.build.is_supervised
-        })
+        let Some(report) = self.reports.get(node) else {
+            // The node may have stopped before this leader took over.
+            return true;
+        };
+        let has_hung_up = report
+            .closed_at
+            .is_some_and(|at| at.since(report.last_seen) < HANG_UP_MS);
+        has_hung_up && report.build.is_supervised
     }
 
     /// See [`AgentReport::level`].
@@ -380,8 +393,8 @@ impl Fleet {
         self.reports.get(node).map(|report| &report.status)
     }
 
-    /// The node's status of `plugin`, if it answers `grant`. An answer to another grant proves
-    /// nothing.
+    /// The node's status of `plugin`, if it quotes `grant`: the log position of the request that
+    /// the caller waits for. A status about another request proves nothing.
     pub fn answer(
         &self,
         node: &NodeId,
@@ -422,7 +435,7 @@ impl Fleet {
             state.nodes.contains_key(node) || now.since(report.last_seen) < LOST_MS
         });
         self.refused.retain(|node, agent| {
-            state.nodes.contains_key(node) || now.since(agent.since) < REFUSED_MS
+            state.nodes.contains_key(node) || now.since(agent.since) < REMEMBER_REJECTED_MS
         });
         self.clones
             .retain(|_, last_attempt| now.since(*last_attempt) < LOST_MS);

@@ -7,8 +7,9 @@
 //! | Removal          | detach, disable (in waves), purge   | restore (waves), attach  |
 //!
 //! *Stage* puts the files on a node; *unstage* and *purge* delete them. *Detach* deletes the
-//! plugin's configurations in Kong, and *attach* re-creates them. The other steps after the
-//! preflight reload Kong.
+//! plugin's configurations in Kong, and *attach* re-creates them. *Preflight* tests the plugin in a
+//! temporary Kong. *Enable*, *disable* and *restore* reload Kong with the new release, without the
+//! plugin, and with the former state. A node is *dispatched* once it was told to do its step.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -191,6 +192,7 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
 /// reload.
 pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     let mut nodes: BTreeSet<_> = operation.nodes();
+    // Include nodes that have joined since, unless they are leaving or silent.
     if operation.target == Target::AllNodes {
         nodes.extend(
             state

@@ -7,6 +7,9 @@
 //!
 //! The applier works under a *grant*, the log position of its present task. Its reports quote the
 //! grant, so a new grant makes all earlier scans void.
+//!
+//! The step that deletes entities is called *detach*, and the one that re-creates them *attach*.
+//! Setting `state.generation` marks the nodes' desired state as changed.
 
 use std::collections::BTreeMap;
 
@@ -55,8 +58,12 @@ pub(super) fn assign_applier(
             replaced.insert(former.node, at.grant());
         }
         replaced.remove(&node);
-        // An ephemeral node that is forgotten has no lease any more.
-        replaced.retain(|former, _| operation.churn.is_none() || state.nodes.contains_key(former));
+        let has_ephemeral_nodes = operation.churn.is_some();
+        if has_ephemeral_nodes {
+            // An ephemeral node that has left the cluster can no longer write, so do not wait for
+            // it.
+            replaced.retain(|former, _| state.nodes.contains_key(former));
+        }
         operation.applier = Some(Applier {
             node: node.clone(),
             grant: at.grant(),
@@ -138,7 +145,8 @@ pub(super) fn record(
 
     let count = entities.len();
     let operation = operation_mut(state, id)?;
-    if !operation.entities.is_empty() {
+    let has_recorded_before = !operation.entities.is_empty();
+    if has_recorded_before {
         operation.rerecorded += 1;
     }
     operation.entities.extend(entities);
@@ -181,7 +189,8 @@ pub(super) fn conclude_attach(
     }])
 }
 
-/// Stores the key that seals saved entities, unless the cluster has one.
+/// Stores the key that encrypts saved entities, unless the cluster has one: in its state
+/// (`sealing_key`), or in a file on each member (`sealing`).
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {
     if state.sealing_key.is_some() || state.sealing.is_some() {
         return Err(outdated("the cluster already has a key for saved entities"));

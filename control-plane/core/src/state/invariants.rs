@@ -1,5 +1,9 @@
 //! Invariants of every reachable state. Tests, simulation and model check them; no code repairs a
 //! violation.
+//!
+//! A *live* operation has not ended. Its *cursor* is the index of its current step, and a *barrier*
+//! is the check that ends a step. A node is *open* in a step until it has a verdict: verified,
+//! failed, or *excused*, which lets the operation go on without it.
 
 use super::batch;
 use super::model::ClusterState;
@@ -32,6 +36,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
         check_specs(state, operation, &mut fail);
     }
 
+    // The operations of a batch succeed or roll back together.
     for operation in state.operations.values() {
         if batch::is_irreversible(operation)
             && let Some(sibling) = batch::rolled_back_sibling(state, operation)
@@ -166,7 +171,9 @@ fn check_specs(
 
     let excused = &operation.interventions.excused;
     for (node, _) in state.staying_nodes_of(&operation.group) {
-        if !operation.target.includes(node) || (is_attaching && excused.contains_key(node)) {
+        // An excused node may get the plugin back later than its configurations.
+        let may_lag = is_attaching && excused.contains_key(node);
+        if may_lag || !operation.target.includes(node) {
             continue;
         }
         let spec = node_spec(state, node);

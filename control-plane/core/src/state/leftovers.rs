@@ -1,5 +1,5 @@
-//! Leftovers: plugins that an operation removed from the group, but not from a node that was
-//! excused or is leaving.
+//! Leftovers: plugins that an operation removed from the group, but not from a node that it went on
+//! without (an *excused* node) or that is leaving the cluster.
 //!
 //! A removed plugin is in no spec any more, and agents do not touch plugins that no spec names. So
 //! the group remembers these nodes until their agents prove that nothing of the plugin is left.
@@ -32,8 +32,8 @@ pub(super) fn record(
     let mut nodes = leaving_nodes;
     nodes.extend(find_excused_nodes(operation));
 
-    // An ephemeral node that arrived during the operation may have this leftover already. Its agent
-    // may have failed to remove the plugin while it was in use, and tries again under a new grant.
+    // Renew the grants of existing leftovers, which makes their agents try again. An ephemeral node
+    // that arrived during the operation may have failed to remove the plugin while it was in use.
     let has_met_ephemeral_nodes = operation.churn.is_some();
     if has_met_ephemeral_nodes
         && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
@@ -137,23 +137,22 @@ pub(crate) fn count_references<'a>(
 
 /// Forgets a leftover that its node has removed.
 ///
-/// For an ephemeral node, `answer` is the grant that its report quoted. That must still be the
-/// leftover's grant, or the report came from a former node of the same name.
+/// For an ephemeral node, `reported_grant` is the grant that its report quoted. That must still be
+/// the leftover's grant, or the report came from a former node of the same name.
 pub(super) fn forget(
     state: &mut ClusterState,
     at: LogStamp,
     group: &GroupName,
     plugin: &PluginName,
     node: &NodeId,
-    answer: Option<Grant>,
+    reported_grant: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     let leftover_nodes = state
         .groups
         .get_mut(group)
         .and_then(|group| group.leftovers.get_mut(plugin));
-    let is_answered = |grant: &Grant| answer.is_none_or(|answer| answer == *grant);
-    let Some(nodes) = leftover_nodes.filter(|nodes| nodes.get(node).is_some_and(is_answered))
-    else {
+    let is_current = |grant: &Grant| reported_grant.is_none_or(|reported| reported == *grant);
+    let Some(nodes) = leftover_nodes.filter(|nodes| nodes.get(node).is_some_and(is_current)) else {
         return Err(outdated(format!(
             "{plugin} is not a leftover on node {node}"
         )));

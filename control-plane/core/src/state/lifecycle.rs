@@ -4,6 +4,10 @@
 //! plugin. [`end`] records the result in the group, releases the lock, and trims what the state
 //! keeps of old operations. Everything in between is in [`super::progress`].
 //!
+//! A node is *staying* unless it is being decommissioned, or is ephemeral and has stopped
+//! reporting. Steps include only staying nodes. A *spec* is the desired state of a node, and a
+//! change that may affect one must raise `state.generation`.
+//!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeMap;
@@ -29,12 +33,12 @@ use super::{
     step_nodes,
 };
 
-/// Starts an operation. Its `companions` are the plugins that each node changes in the same reload.
+/// Starts an operation. `reloaded_with` are the other plugins that change in the same reload.
 pub(super) fn start(
     state: &mut ClusterState,
     at: LogStamp,
     mut operation: Operation,
-    companions: &[PluginName],
+    reloaded_with: &[PluginName],
 ) -> Result<Vec<Event>, Rejection> {
     // Recognize a retry before the checks: its own first try may hold the lock on the plugin.
     if let Some(record) = state.requests.get(&operation.request_id) {
@@ -48,11 +52,12 @@ pub(super) fn start(
     }
 
     // Only an operation among ephemeral nodes tracks which nodes come and go.
-    let has_ephemeral = state
+    let has_ephemeral_nodes = state
         .nodes_of(&operation.group)
         .any(|(_, node)| node.ephemeral.is_some());
-    operation.churn = has_ephemeral.then(Churn::default);
-    validate(state, &operation, companions)?;
+    operation.churn = has_ephemeral_nodes.then(Churn::default);
+    validate(state, &operation, reloaded_with)?;
+    // The group must have all nodes of its database, and no others.
     grouping::check(state, &operation.group)?;
 
     fit_to_present_nodes(state, &mut operation);
@@ -76,9 +81,10 @@ pub(super) fn start(
     Ok(vec![Event::OperationStarted { operation: id }])
 }
 
-/// Adjusts the steps, which the leader expanded from an earlier state.
+/// Adjusts the steps to the nodes that have joined or changed since the leader computed them.
 fn fit_to_present_nodes(state: &ClusterState, operation: &mut Operation) {
     step_nodes::put_admin_nodes_first(&mut operation.steps, &state.nodes);
+    // Interning only saves memory.
     interning::intern_steps(&state.nodes, &mut operation.steps);
     interning::intern_target(&state.nodes, &mut operation.target);
     let group = operation.group.clone();
@@ -127,7 +133,7 @@ fn is_start_visible_in_specs(state: &ClusterState, operation: &Operation) -> boo
 fn validate(
     state: &ClusterState,
     operation: &Operation,
-    companions: &[PluginName],
+    reloaded_with: &[PluginName],
 ) -> Result<(), Rejection> {
     if state.operations.contains_key(&operation.id) {
         return Err(Rejection::new(
@@ -137,7 +143,7 @@ fn validate(
     }
 
     ensure_plugin_unchanged(state, operation)?;
-    validate_releases(state, operation, companions)?;
+    validate_releases(state, operation, reloaded_with)?;
     if !is_attach_valid(state, operation) {
         let message = format!(
             "the saved configurations of {} have changed in the meantime",
@@ -176,7 +182,7 @@ fn ensure_plugin_unchanged(state: &ClusterState, operation: &Operation) -> Resul
 fn validate_releases(
     state: &ClusterState,
     operation: &Operation,
-    companions: &[PluginName],
+    reloaded_with: &[PluginName],
 ) -> Result<(), Rejection> {
     let Operation { plugin, group, .. } = operation;
     let mut digests = [Some(operation.release), operation.previous]
@@ -190,7 +196,7 @@ fn validate_releases(
         .hint("upload it again: kctl plugin install PATH"));
     }
     if operation.kind != OperationKind::Remove {
-        catalogue::ensure_no_conflict(state, group, &operation.release, companions)?;
+        catalogue::ensure_no_conflict(state, group, &operation.release, reloaded_with)?;
         let no_new_signature = "";
         catalogue::ensure_signed(state, group, plugin, &operation.release, no_new_signature)?;
         ensure_version_allowed(state, operation)?;
@@ -294,6 +300,7 @@ pub(super) fn finish(
 
     progress::operation_mut(state, id)?.refused.extend(unserved);
     if phase == Phase::Succeeded {
+        // The result names the ephemeral nodes that were missed because they stopped reporting.
         churn::excuse_silent(state, at, id);
     }
     Ok(end(state, at, id, phase))
@@ -334,6 +341,7 @@ pub(super) fn end(
 fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, phase: Phase) {
     let succeeded = phase == Phase::Succeeded;
     if succeeded && let Some(release) = state.releases.get_mut(&operation.release) {
+        // Keep the release in the catalogue for a later undo.
         release.retained = true;
     }
 
@@ -344,23 +352,24 @@ fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
             !succeeded && operation.previous.is_none()
         }
     };
-    let leaving = state
+    let non_staying_nodes: Vec<_> = state
         .nodes_of(&operation.group)
-        .filter(|(_, record)| !record.is_staying());
-    let leaving: Vec<_> = leaving.map(|(id, _)| id.clone()).collect();
+        .filter(|(_, record)| !record.is_staying())
+        .map(|(id, _)| id.clone())
+        .collect();
     let Some(group) = state.groups.get_mut(&operation.group) else {
         return;
     };
 
     if is_plugin_gone {
         group.plugins.remove(&operation.plugin);
-        // No step has waited for the leaving nodes, so they may still have the plugin.
-        let leaving = if Mutant::LeaverKeepsRemoved.is_planted() {
+        // No step has waited for these nodes, so they may still have the plugin.
+        let skipped_nodes = if Mutant::LeaverKeepsRemoved.is_planted() {
             Vec::new()
         } else {
-            leaving
+            non_staying_nodes
         };
-        leftovers::record(group, at, operation, leaving);
+        leftovers::record(group, at, operation, skipped_nodes);
     } else if let Some(plugin) = group.plugins.get_mut(&operation.plugin) {
         plugin.operation = None;
         plugin.grant = at.grant();

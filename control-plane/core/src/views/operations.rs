@@ -28,7 +28,8 @@ impl ViewSources<'_> {
         })
     }
 
-    /// An operation whose steps name no node but `only`. It is small however many nodes there are.
+    /// Like [`Self::operation`], but the steps list only the node `only`, or no node. So the view
+    /// stays small in a large fleet.
     pub fn operation_outline(
         &self,
         operation: &Operation,
@@ -75,6 +76,7 @@ impl ViewSources<'_> {
             refused: interventions::refused_entity_views(operation),
             undo_to: operation.undo_to.unwrap_or_default(),
             batch: operation.batch.clone().unwrap_or_default(),
+            // `churn` tracks the ephemeral nodes that came and went during the operation.
             departed: operation
                 .churn
                 .iter()
@@ -128,38 +130,39 @@ impl ViewSources<'_> {
             ..Default::default()
         };
 
-        view.status = match (&node.verdict, node.grant) {
-            (Some(Verdict::Verified), _) => NodeResult::Verified.into(),
+        match (&node.verdict, node.grant) {
+            (Some(Verdict::Verified), _) => view.status = NodeResult::Verified.into(),
             (Some(Verdict::Failed(failure)), _) => {
+                view.status = NodeResult::Failed.into();
                 view.code = failure.code.to_string();
                 view.message = failure.message.clone();
-                NodeResult::Failed.into()
             }
             (Some(Verdict::Excused), _) => {
-                // Without a recorded excuse, the leader went on because the node's Kong was down.
+                view.status = NodeResult::Excused.into();
+                // The operation went on without the node. If no reason is recorded, the leader did
+                // so because the node's Kong was down.
                 if step.kind.reloads() && !operation.interventions.excused.contains_key(id) {
                     (view.code, view.message) =
                         interventions::describe_deferral(operation, step.kind);
                 }
-                NodeResult::Excused.into()
             }
-            // The node was dispatched, and has no verdict yet.
+            // A node has a grant once it was told to act. Show its latest report on that request.
             (None, Some(grant)) if step.phase == StepPhase::Running => {
-                if self.fleet.liveness(id, self.now) != Liveness::Live {
+                if self.fleet.liveness(id, self.now) == Liveness::Live {
+                    let answer = self.fleet.answer(id, &operation.plugin, grant);
+                    view.status = progress_word(step.kind, answer).into();
+                    let obstacle = answer
+                        .and_then(|answer| answer.failure.as_ref().or(answer.waiting.as_ref()));
+                    if let Some(obstacle) = obstacle {
+                        view.code = obstacle.code.to_string();
+                        view.message = obstacle.message.clone();
+                    }
+                } else {
                     view.status = StepWord::Unreachable.into();
-                    return view;
                 }
-                let answer = self.fleet.answer(id, &operation.plugin, grant);
-                if let Some(failure) =
-                    answer.and_then(|answer| answer.failure.as_ref().or(answer.waiting.as_ref()))
-                {
-                    view.code = failure.code.to_string();
-                    view.message = failure.message.clone();
-                }
-                progress_word(step.kind, answer).into()
             }
-            _ => StepWord::Pending.into(),
-        };
+            _ => view.status = StepWord::Pending.into(),
+        }
         view
     }
 }

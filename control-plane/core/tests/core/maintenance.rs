@@ -4,6 +4,11 @@
 //! An *entity* is a configuration of the plugin in Kong. A *grant* identifies the decision that
 //! lets a node act, and `boot` numbers the starts of its agent.
 //!
+//! A *held* node or group must not be changed. A decommissioned node is *leaving* until its agent
+//! reports that kctl's plugins are gone, and then the leader *forgets* it. A person can instead
+//! *attest* that the machine no longer exists (`destroy_node`). To *settle* a node is to record its
+//! result in a step, and a *barrier* is the check that ends the step.
+//!
 //! `SUPERSEDED` is the rejection of a command that was decided on an older state.
 //!
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
@@ -592,8 +597,9 @@ fn a_barrier_is_rejected_if_it_came_to_need_a_scan_after_the_decision() {
     world.try_propose(settle).unwrap();
 
     // Kong must be scanned for entities after the last wave with an Admin API. The next wave still
-    // has such nodes, so the leader would decide without a scan (the default grant). But they
-    // disappear before its command is applied.
+    // has such nodes, so the leader decides to advance without a scan. But those nodes disappear
+    // before its command is applied, which makes this wave the last one.
+    let no_scan = Grant::default();
     let advance = |scanned| Command::AdvanceCursor {
         operation: operation.clone(),
         from,
@@ -604,11 +610,11 @@ fn a_barrier_is_rejected_if_it_came_to_need_a_scan_after_the_decision() {
     next.iter()
         .for_each(|node| world.destroy_node(node).unwrap());
     assert_eq!(
-        world.try_propose(advance(Grant::default())).unwrap_err(),
+        world.try_propose(advance(no_scan)).unwrap_err(),
         "SUPERSEDED"
     );
 
-    // With a scan under the applier's grant, it passes.
+    // It passes with a current scan by the applier, the node that works on entities.
     let applier = world.operation().applier.as_ref().unwrap().grant;
     world.try_propose(advance(applier)).unwrap();
     assert_eq!(world.operation().cursor, from + 1);
@@ -630,7 +636,7 @@ fn a_report_from_before_the_agents_restart_settles_nothing() {
         verdicts: [(node(0), Verdict::Verified), (node(1), Verdict::Verified)].into(),
         starts: Some(starts),
     };
-    // A verdict names the sum of the agents' start numbers.
+    // The command carries the sum of the agents' start numbers, so any restart invalidates it.
     let starts = world.state.nodes[&node(0)].boot + world.state.nodes[&node(1)].boot;
     register_restart(&mut world, 0);
 
@@ -850,7 +856,9 @@ fn try_random_node_change(world: &mut World) -> Option<(&'static str, Result<(),
     const MAX_NODES: usize = 8;
     let n = world.rng.random_range(0..world.nodes().len());
     let id = world.nodes()[n].clone();
-    match world.rng.random_range(0..120_usize) {
+    // Each action is drawn once in so many calls. Two of them are made rarer still.
+    const CALLS_PER_ACTION: usize = 120;
+    match world.rng.random_range(0..CALLS_PER_ACTION) {
         0 => {
             let hold = NodeChange::Hold { drain: false };
             Some(("hold", world.change_node(&id, hold)))

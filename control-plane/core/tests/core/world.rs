@@ -51,6 +51,8 @@ const ROUND_MS: u64 = 250;
 const MAX_ROUNDS: usize = 2_000;
 /// The same for a whole operation.
 pub const MAX_OPERATION_ROUNDS: usize = 6_000;
+/// Enough rounds for a node to reach its desired state outside of an operation.
+const CATCH_UP_ROUNDS: usize = 100;
 /// How often the leader plans in one round, unless it runs out of commands first.
 const PLANS_PER_ROUND: usize = 8;
 /// On a lossy network: how often an agent misses a whole round, and how often a spec or a report.
@@ -201,6 +203,7 @@ impl World {
         }));
     }
 
+    /// Returns whether the command was accepted.
     fn propose(&mut self, command: Command) -> bool {
         self.try_propose(command).is_ok()
     }
@@ -383,8 +386,8 @@ impl World {
             self.continue_if_paused();
             self.run(1);
         }
-        // A node with a leftover plugin keeps it while entities of it exist, so delete those by
-        // hand.
+        // A node that a removal skipped still has the plugin (a *leftover*). It keeps it while
+        // entities exist, so delete those by hand.
         if self
             .state
             .groups
@@ -395,7 +398,7 @@ impl World {
         }
 
         // Let the nodes catch up that the operation went on without.
-        self.run(100);
+        self.run(CATCH_UP_ROUNDS);
         if self.phase().has_ended() {
             self.assert_leader_is_idle();
         }
@@ -421,6 +424,7 @@ impl World {
         if !self.is_dropped(network, LOST_MESSAGE_RATE) {
             agent.receive(node_spec(&self.state, &node));
         }
+        // A grant identifies the leader's request that the agent is working on.
         if let Some(grant) = self.take_pending_failure(&node, &agent) {
             agent
                 .failures

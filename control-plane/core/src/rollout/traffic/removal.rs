@@ -1,9 +1,12 @@
-//! Watches the traffic during a removal: briefly after the plugin's configurations are deleted, and
-//! after each wave that drops the plugin.
+//! Watches the traffic during a removal: briefly after the plugin's configurations (*entities*) are
+//! deleted, and after each wave that drops the plugin.
 //!
 //! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
 //! to throw errors, or if workers crash. Other statuses and another latency are often what a
 //! removal is for, so its summary only reports them.
+//!
+//! The removal waits only for *busy* nodes, which have requests to judge it by. A finding is
+//! *clear* if the evidence shows that the change caused the harm.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -32,16 +35,18 @@ pub(super) fn watched_since(operation: &Operation) -> Option<Timestamp> {
     if !is_watched {
         return None;
     }
-    // Without entities to delete, nothing changes before the first wave.
-    operation
-        .steps
-        .iter()
-        .filter(|step| step.kind == StepKind::Disable || !operation.entities.is_empty())
-        .find_map(|step| step.started_at)
+    if operation.entities.is_empty() {
+        // Nothing changes before the first wave disables the plugin.
+        operation
+            .steps_of(StepKind::Disable)
+            .find_map(|wave| wave.started_at)
+    } else {
+        operation.steps.iter().find_map(|step| step.started_at)
+    }
 }
 
-/// Judges every node against its own baseline. There are no peers, because the deletion of a
-/// configuration reaches all nodes at once.
+/// Compares each node's traffic with its own traffic before `changed_at`. No unchanged nodes
+/// (*peers*) exist to compare with, because the deletion of a configuration reaches all at once.
 pub(super) fn judge_nodes<'a>(
     round: &PlanningRound<'a>,
     changed_at: Timestamp,
@@ -71,7 +76,8 @@ pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Comman
             Some((judged.traffic.node, finding))
         })?;
 
-    // Do not abort if nothing was taken away yet, or if the batch can no longer roll back.
+    // Do not abort if nothing was taken away yet, or if another operation of the same batch can no
+    // longer roll back: a batch succeeds or fails as a whole.
     let steps = runbook::compensate_removal(round.state, operation);
     if steps.is_empty() || batch::find_irreversible_sibling(round.state, operation).is_some() {
         return None;
@@ -126,6 +132,7 @@ fn is_watch_open(
     now: Timestamp,
 ) -> bool {
     let is_overdue = now >= effective_at.plus_ms(WATCH_MS);
+    // The node's reports must cover enough time or enough requests.
     let has_seen_enough = traffic.history.until >= effective_at.plus_ms(BRIEF_WATCH_MS)
         || traffic.history.since(effective_at).requests >= WATCH_REQUESTS;
     traffic.is_busy(changed_at, now) && !is_overdue && !has_seen_enough

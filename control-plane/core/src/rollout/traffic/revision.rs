@@ -1,4 +1,4 @@
-//! Watches the traffic after a revision of plugin configurations.
+//! Watches the traffic after a *revision*: a change of a group's plugin configurations.
 //!
 //! ```text
 //! changed_at         written_at                     served_at
@@ -8,7 +8,9 @@
 //! Clear harm ends the watch at once, and the leader then undoes the revision. More 4xx and slower
 //! answers are often what a configuration is for, so they are only reported.
 //!
-//! A revision reaches all nodes at once, so each node is compared only with its own baseline.
+//! A revision reaches all nodes at once, so each node is compared only with its own traffic before
+//! the change, its *baseline*. Only *busy* nodes, which get requests, are waited for. Harm is
+//! *clear* if the change has caused it, and *suspected* while it takes more requests to tell.
 
 use std::cmp::Reverse;
 
@@ -29,8 +31,8 @@ use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::operation::TrafficCheck;
 
-/// A revision may wait long before it is written. The writing itself is taken to last at most this
-/// long.
+/// The start of the writing is not recorded, and may be long after the request. So assume that it
+/// began at most this long before `written_at`.
 const MAX_WRITING_MS: u64 = 30_000;
 /// A watch waits at most this long for a node's database.
 const MAX_OUTAGE_MS: u64 = 300_000;
@@ -100,6 +102,7 @@ struct OpenWatch<'a> {
     fleet: &'a Fleet,
     now: Timestamp,
     group: &'a GroupName,
+    /// Whether harm is ignored, only reported, or undoes the revision.
     check: TrafficCheck,
     changed_at: Timestamp,
     written_at: Timestamp,
@@ -270,6 +273,7 @@ impl<'a> OpenWatch<'a> {
     /// When all workers of the busy nodes have the revision. The delay starts over after an outage
     /// of the database.
     fn served_at(&self) -> Timestamp {
+        // The later of the write and the last time that a node lost or regained its database.
         let readable_at = self
             .busy_nodes
             .iter()
@@ -302,8 +306,9 @@ impl<'a> OpenWatch<'a> {
 
 /// Finds the end of the timeline slice in which the change happened.
 ///
-/// A timeline merges its slices as they age, except at a reload. A revision needs no reload, so it
-/// falls inside a slice. A baseline that ended at `changed_at` would lose that whole slice.
+/// A node reports its traffic as a timeline of *slices*, each with the counts of one period. Only a
+/// reload forces a boundary between slices, and a revision needs none. So the change falls inside a
+/// slice, and a baseline that ended at `changed_at` would lose all of that slice.
 fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timestamp {
     // The slices come newest first.
     for (span, _) in traffic.history.spans() {

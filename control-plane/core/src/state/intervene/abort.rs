@@ -5,8 +5,9 @@
 //! - If it has recorded none of the plugin's configurations (*entities*) for deletion and has
 //!   disabled no node, it just ends.
 //! - Later, the nodes get the plugin back, those with an Admin API last. Then the step *attach*
-//!   re-creates the recorded entities. The node that deletes them, the *applier*, first gets a task
-//!   without deletions under a new grant, and attaching begins once it has reported on that task.
+//!   re-creates the recorded entities. Before that, the node that deletes them (the *applier*) must
+//!   confirm that it has stopped. It gets a new *grant*, a number that its next report has to
+//!   quote.
 //! - Once it has begun to delete files, it cannot be aborted.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
@@ -77,7 +78,7 @@ pub(in crate::state) fn roll_back(
     // The leader expanded the steps from an earlier state, so check that they still undo the
     // operation.
     let are_steps_valid = if operation.kind == OperationKind::Remove {
-        is_valid_compensation(state, operation, &steps)
+        undoes_removal(state, operation, &steps)
     } else {
         operation.is_valid_rollback(&steps)
     };
@@ -87,8 +88,9 @@ pub(in crate::state) fn roll_back(
         )));
     }
 
-    // With no step to undo, the operation ends at once. But agents take managed configurations out
-    // of declarative files without a step, and then the operation must wait for those to return.
+    // With no step to undo, the operation ends at once. The exception is a group without a
+    // database: its agents edit kctl's configurations in their declarative files outside of any
+    // step, so the operation must wait until they have restored them.
     let awaits_declarative_files = state.has_configs_in_files(&operation.group)
         && configs::has_managed_configs(state, operation);
     let ends_at_once = steps.is_empty() && !awaits_declarative_files;
@@ -96,6 +98,7 @@ pub(in crate::state) fn roll_back(
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
     operation.interventions.aborted = cause == RollbackCause::Abort;
+    // A rollback ends any pause.
     operation.interventions.hold = None;
     operation.error = Some(error);
     if ends_at_once {
@@ -108,7 +111,9 @@ pub(in crate::state) fn roll_back(
         entities::renew_applier_grant(operation, at);
     }
 
+    // The new steps must not wait for leaving or silent nodes.
     maintenance::drop_non_staying_nodes(state, id);
+    // If no step is left, have the agents compare the plugin's configurations again.
     configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(if ends_at_once {
@@ -146,7 +151,7 @@ fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
 /// Whether `steps` undo the removal completely. Exactly the nodes that may have dropped the plugin
 /// get it back, those with an Admin API last, because an Admin API must not accept configuration
 /// that some node cannot run. Then all entities that may have been deleted are re-created.
-fn is_valid_compensation(state: &ClusterState, operation: &Operation, steps: &[Step]) -> bool {
+fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Step]) -> bool {
     let wave_count = steps
         .iter()
         .take_while(|step| step.kind == StepKind::Restore)

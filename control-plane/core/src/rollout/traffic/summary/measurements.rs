@@ -1,5 +1,9 @@
 //! The clauses of a traffic summary that all kinds of change share: what got worse without stopping
 //! the change, and what the nodes could not measure.
+//!
+//! A *finding* is one kind of harm on one node. It is only *suspected* while there are too few
+//! requests to tell. The *baseline* is the node's traffic before the change, and *answers* are the
+//! requests whose status code is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,8 +105,9 @@ fn find_gaps(node: &JudgedNode<'_>) -> Vec<Gap> {
             cause: "no readable access log",
         });
     }
-    // Latency is estimated from the agent's readings of Kong's status, and from its waits for them.
-    let is_latency_unknown = since.readings + since.waited_ms + baseline.readings == 0;
+    // Latency is estimated from the agent's polls of Kong's status (`readings`), and from how long
+    // those polls had to wait.
+    let is_latency_unknown = since.readings == 0 && since.waited_ms == 0 && baseline.readings == 0;
     if is_latency_unknown {
         gaps.push(Gap {
             effect: "time not measured",
@@ -118,7 +123,7 @@ fn find_gaps(node: &JudgedNode<'_>) -> Vec<Gap> {
     gaps
 }
 
-/// Names the nodes whose agents sent no timeline, if there are any.
+/// Names the nodes whose agents sent no traffic figures, if there are any.
 pub(super) fn describe_unmeasured(nodes: &[&str]) -> Option<String> {
     if nodes.is_empty() {
         return None;

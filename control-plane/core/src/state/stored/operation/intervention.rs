@@ -20,7 +20,7 @@ pub enum Intervention {
     /// Dispatches no more nodes. Nodes that already act may finish.
     Pause,
     Resume,
-    /// Ends the bake of the wave of this step, and the pause after it.
+    /// Lets the next wave begin: ends the observation time (*bake*) of this step, and its pause.
     Promote {
         step: usize,
     },
@@ -29,7 +29,7 @@ pub enum Intervention {
         from: usize,
         steps: Vec<Step>,
     },
-    /// Lets every barrier pass without the node.
+    /// Lets the operation go on without the node.
     Excuse {
         node: NodeId,
     },
@@ -39,8 +39,8 @@ pub enum Intervention {
         from: usize,
         steps: Vec<Step>,
     },
-    /// An undo that finds the rollback under way. It only records the request, so that a retry goes
-    /// back no further.
+    /// `kctl plugin undo` while the operation is already rolling back. It only records the
+    /// request's id. Otherwise a retry of that request could undo the change before this one too.
     Undo,
 }
 
@@ -82,9 +82,8 @@ pub struct Interventions {
     /// The step whose wave a person promoted, so that nothing waits for it any longer.
     pub promoted: Option<usize>,
     pub excused: BTreeMap<NodeId, Excuse>,
-    /// A person aborted the operation, or the leader a removal that did harm. Once everything is
-    /// undone, it ends as `Aborted`, or as `Compensated` if it is a removal that had taken
-    /// something away.
+    /// A person aborted the operation, or the leader aborted a harmful removal. After the rollback,
+    /// it ends as `Aborted`. A removal that had to restore something ends as `Compensated`.
     pub aborted: bool,
     /// All interventions, oldest first.
     pub notes: Vec<InterventionNote>,
@@ -104,8 +103,8 @@ pub enum PauseCause {
     },
     /// The policy asks for a person's approval after this wave.
     Wave(u32),
-    /// The policy asks for a person's approval after this step of a removal. Its barrier could be
-    /// passed.
+    /// The policy asks for a person's approval after this step of a removal. The step's work is
+    /// complete.
     Step(StepKind),
     Failure(Failure),
 }

@@ -35,7 +35,7 @@ const FILE: &str = "certificates";
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shortest time between two renewals because of age. To a clock that is days ahead, every new
 /// certificate looks old.
-const RENEW_EVERY: Duration = Duration::from_secs(3_600);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The node's certificate and the authorities that it trusts. Clones share them.
 #[derive(Clone, Debug)]
@@ -142,24 +142,28 @@ impl Certificates {
             network,
         };
 
-        let Err(needs_token) = certificates.check_belongs_to_installation(config, nonce) else {
-            // The stored certificate is usable. Keep the token in case the cluster rejects it.
-            if let Ok(Some(token)) = read_join_token(config) {
-                *certificates.unused_token.lock() = Some(credentials(token));
+        let token_required = match certificates.check_belongs_to_installation(config, nonce) {
+            Ok(()) => {
+                // The stored certificate is usable. Keep the token in case the cluster rejects it.
+                if let Ok(Some(token)) = read_join_token(config) {
+                    *certificates.unused_token.lock() = Some(credentials(token));
+                }
+                return Ok(certificates);
             }
-            return Ok(certificates);
+            Err(fault) => fault,
         };
 
         if let Some(token) = read_join_token(config)? {
-            tracing::info!(why = needs_token.message, "using the join token");
+            tracing::info!(why = token_required.message, "using the join token");
             certificates.join(credentials(token)).await?;
             return Ok(certificates);
         }
 
+        // With neither a usable certificate nor a token, the node can only work without TLS.
         let uses_tls = certificates.keys.can_serve()
             || config.control_plane.iter().any(|url| is_encrypted(url));
         if uses_tls {
-            return Err(needs_token);
+            return Err(token_required);
         }
         Ok(certificates)
     }
@@ -345,11 +349,11 @@ impl Certificates {
         }
 
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
-        let is_old = self.keys.needs_renewal()
-            && self
-                .last_renewal
-                .lock()
-                .is_none_or(|at| at.elapsed() > RENEW_EVERY);
+        let was_just_renewed = self
+            .last_renewal
+            .lock()
+            .is_some_and(|at| at.elapsed() <= MIN_RENEWAL_INTERVAL);
+        let is_old = self.keys.needs_renewal() && !was_just_renewed;
         if changes_authority || is_old {
             self.request_renewal(dialer, member).await?;
         }

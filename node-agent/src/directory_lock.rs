@@ -5,6 +5,8 @@
 //! kctl before 0.4 locks the directory itself instead, so the agent takes that older lock too. But
 //! every user who can read a directory can lock it, and could keep the agent from starting. So the
 //! agent ignores the older lock unless its holder may also write to the directory.
+//!
+//! A [`Place`] is a name in an open directory, which links of other users cannot redirect.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -97,7 +99,8 @@ impl LockFile {
             .map_err(TryLockError::Error)?
             .sibling(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
-        if !try_lock(&directory) && is_locked_by_writer(&directory) {
+        let has_legacy_lock = try_lock(&directory);
+        if !has_legacy_lock && is_locked_by_writer(&directory) {
             return Err(TryLockError::WouldBlock);
         }
         let Ok(file) = open_or_create(&place, &directory) else {

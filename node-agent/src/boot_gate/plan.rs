@@ -1,4 +1,5 @@
-//! Decides which plugins a Kong that starts now should load. This is the boot gate's pure part.
+//! Decides which plugins a Kong that starts now should load. This is the pure part of the *boot
+//! gate*, the command that corrects kong.conf before Kong starts.
 //!
 //! The inputs are the spec (the node's desired state) and the ledger (the agent's state file). The
 //! ledger's `proven` list has the releases that Kong last ran, and `managed` has the names that
@@ -12,7 +13,7 @@ use super::fallback::Fallback;
 use crate::gateway::WantedPlugins;
 use crate::ledger::LedgerState;
 
-/// The configuration to start with, before it has a link directory.
+/// The plugins to start with. The caller still has to link their files.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BootPlan {
     pub wanted: WantedPlugins,
@@ -39,6 +40,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
             continue;
         }
 
+        // A grant identifies one request of the control plane, so older failures do not count.
         let failure = record.attempts.failure(plugin, plugin_spec.grant);
         let release = match (&plugin_spec.enabled, failure) {
             (Some(_), Some(failure)) => {
@@ -107,8 +109,9 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
 
 /// Plans a start without a spec, with the plugins of the `fallback` directory if there is one.
 ///
-/// With `best_effort`, the releases of the last start are added, and win over the fallback's. But
-/// releases that came from an earlier fallback never replace those of the present one.
+/// With `best_effort`, the releases of the last start are added, and win over the fallback's. The
+/// exception is a last start that itself used a fallback, because the present fallback may be
+/// newer.
 pub fn without_spec(
     record: &LedgerState,
     fallback: Option<&Fallback>,

@@ -150,6 +150,7 @@ impl Place {
                 place.enter(&name, entry, &metadata);
             }
         }
+        // The path ended with `/` or `..`, so the place is `.` in the directory entered last.
         Ok(place)
     }
 
@@ -267,7 +268,11 @@ impl Place {
     /// `PermissionDenied`.
     pub fn check_readable(&self, file: &Metadata, reader: &Rights) -> io::Result<()> {
         let path = self.real_path();
-        if !reader.drops_root() || file.uid() == reader.user || can_open(reader, &path, file) {
+        // Only root can have opened a file on behalf of a user who may not read it.
+        if !reader.drops_root() {
+            return Ok(());
+        }
+        if file.uid() == reader.user || can_open(reader, &path, file) {
             return Ok(());
         }
         Err(denied(format!(

@@ -40,6 +40,7 @@ impl Packages {
     /// to the control plane. Others installed them, or kctl did: with `--local`, or before the
     /// cluster was restored from an older backup.
     pub fn discover(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
+        // A plugin may be listed in kong.conf, or in the files of the last `kong prepare`.
         let listed = [&kong.conf_plugins, &kong.prepared_plugins]
             .into_iter()
             .flatten()
@@ -188,14 +189,16 @@ impl Packages {
 /// Whether the plugin is on the node because the cluster wants it.
 fn is_known_to_cluster(plugin: &PluginName, record: &LedgerState) -> bool {
     let is_proven = record.proven.listed.contains_key(plugin);
+    // The spec is the desired state from the cluster. Until one arrives, trust the ledger.
     let Some(spec) = &record.spec else {
         return is_proven;
     };
     let Some(plugin_spec) = spec.plugins.get(plugin) else {
         return false;
     };
-    // The boot gate adds plugins before Kong starts, so they are not proven yet.
-    is_proven || (record.managed.contains(plugin) && plugin_spec.enabled.is_some())
+    // A plugin that kctl added to kong.conf just before Kong's start is not proven yet.
+    let awaits_proof = record.managed.contains(plugin) && plugin_spec.enabled.is_some();
+    is_proven || awaits_proof
 }
 
 /// The artifact of the release in Go whose files are in `dir`, in an unnamed file in `temporary`.

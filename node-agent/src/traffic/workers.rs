@@ -4,6 +4,9 @@
 //! A worker keeps the releases that it was forked with. Each sample lists the pids of the workers,
 //! and a new pid means either a reload or the replacement of a crashed worker. At a reload, the
 //! workers so far become *replaced*: they keep their releases while they finish their requests.
+//!
+//! The agent *announces* its own reloads by setting [`Workers::next_releases`]. A reload by another
+//! program has to be inferred.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +57,7 @@ impl Workers {
         if is_reload {
             self.record_reload(sample, now);
         }
+        // Record crashes only now, because `record_reload` asks about those of earlier samples.
         if !sample.crashes.is_empty() {
             self.crashed_at = Some(now);
         }
@@ -82,7 +86,10 @@ impl Workers {
 
     /// New workers mean a reload if the agent has announced one, or if nothing else explains them.
     fn are_new_workers_from_reload(&self, sample: &TrafficSample, now: Timestamp) -> bool {
+        // Only the first sample brings the history from Kong's logs.
         let is_first_sample = sample.history.is_some();
+        // nginx replaces crashed workers, and the workers of one reload may appear over several
+        // samples.
         let has_other_cause = is_first_sample
             || !sample.crashes.is_empty()
             || is_recent(self.crashed_at, now)
@@ -97,6 +104,7 @@ impl Workers {
     /// Marks the workers so far as replaced, and switches to the announced releases.
     fn record_reload(&mut self, sample: &TrafficSample, now: Timestamp) {
         let mut former_pids = self.serving.clone();
+        // Before its own reload, the agent lists the workers. No sample may have seen some of them.
         if self.is_reload_announced() {
             former_pids.extend(
                 sample

@@ -328,7 +328,8 @@ fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
     })
 }
 
-/// The position at which Kong takes the rest of `value` for a comment.
+/// The position at which Kong takes the rest of `value` for a comment. Depending on its version,
+/// that is the first `#` or the first unescaped one, and some allow no comment after a list.
 pub(super) fn comment_start(value: &[u8], comments: Comments) -> Option<usize> {
     let hashes = || (0..value.len()).filter(|i| value[*i] == b'#');
     match comments {
@@ -403,9 +404,10 @@ fn has_list_delimiter(value: &[u8]) -> bool {
 /// `1e3`, `0x10`, `007` or `5 kB`. A plain `42` stays the same. Returns `true` when in doubt.
 fn may_change_as_number(value: &[u8]) -> bool {
     let number = value.strip_suffix(b" kB").unwrap_or(value);
+    let has_leading_zero = number.len() > 1 && number.starts_with(b"0");
     let is_plain_integer = number.len() <= MAX_EXACT_DIGITS
-        && (number == b"0"
-            || (number.first() != Some(&b'0') && number.iter().all(u8::is_ascii_digit)));
+        && number.iter().all(u8::is_ascii_digit)
+        && !has_leading_zero;
     let has_only_number_chars = number.iter().all(|b| {
         b.is_ascii_hexdigit() || matches!(b, b'x' | b'X' | b'p' | b'P' | b'+' | b'-' | b'.')
     });

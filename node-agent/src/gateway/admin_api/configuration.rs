@@ -48,6 +48,7 @@ impl AdminApi {
             self.consumer_groups(&groups_path),
         )?;
 
+        // Of the consumers, look up only those that an entity or the request refers to.
         let attached = snapshot.rows.iter().flat_map(|row| &row.scope.consumer);
         let references = attached.chain(&needs.consumers).cloned().collect();
         let consumers = self.consumers(&base, references).await?;
@@ -58,6 +59,7 @@ impl AdminApi {
             consumer_groups,
         };
 
+        // Only the entities tell which other plugins need a schema.
         let configured = snapshot.rows.iter().map(|row| &row.plugin);
         let other_plugins = configured
             .filter(|plugin| !plugins.contains(*plugin))

@@ -69,9 +69,7 @@ impl AdminApi {
             }
             metrics::count_request();
             match request.send().await {
-                Err(error) if tries < TRIES && !error.is_timeout() && !error.is_connect() => {
-                    tries += 1
-                }
+                Err(error) if tries < TRIES && is_connection_lost(&error) => tries += 1,
                 answer => return answer.map_err(|error| self.connection_failure(&url, &error)),
             }
         }
@@ -113,9 +111,14 @@ impl AdminApi {
             body.extend_from_slice(chunk)
         })
         .await?;
-        self.credentials
-            .find_certificate_rejection(&self.endpoint.url(), status, &body)
-            .map_or(Ok((status, body)), Err)
+        let url = self.endpoint.url();
+        if let Some(rejection) = self
+            .credentials
+            .find_certificate_rejection(&url, status, &body)
+        {
+            return Err(rejection);
+        }
+        Ok((status, body))
     }
 
     fn connection_failure(&self, url: &str, error: &reqwest::Error) -> Failure {
@@ -130,6 +133,11 @@ impl AdminApi {
             ),
         }
     }
+}
+
+/// Whether the connection was made, and then broke before the time limit.
+fn is_connection_lost(error: &reqwest::Error) -> bool {
+    !error.is_connect() && !error.is_timeout()
 }
 
 /// Passes a body to `visit` chunk by chunk.

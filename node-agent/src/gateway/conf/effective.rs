@@ -113,6 +113,7 @@ impl EnvironmentCache {
         let conf = NodeConf::parse(text, prepared.dialect.grammar)?;
         let fingerprint = fingerprint(&conf, prepared, renderer.cli);
 
+        // An agent in Kong's container (*supervised*) has Kong's variables. Any other lacks them.
         if !supervised::is_supervised()
             && let Some(key) = prepared.secret_from_environment()
         {
@@ -125,7 +126,8 @@ impl EnvironmentCache {
             return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
         }
 
-        // Reuse the last result if nothing has changed. Otherwise, its keys are the first guess.
+        // Reuse the last result if nothing has changed. Otherwise, guess that the same settings
+        // come from variables as last time, apart from those that kctl now writes itself.
         let _inference_guard = self.inference_lock.lock().await;
         let previous_keys = {
             let mut inferred = self.inferred.lock();
@@ -198,18 +200,23 @@ impl Renderer<'_> {
         prepared: &KongEnv,
         guess: BTreeSet<String>,
     ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
-        let (mut keys, files) = self
+        let (differences, files) = self
             .render(text, &prepared.as_environment(&guess), prepared)
             .await?;
-        if keys.is_empty() {
+        if differences.is_empty() {
             return Ok((guess, files));
         }
 
-        // The guess was wrong. Render without any variables: each setting that differs then must
-        // have come from a variable. With an empty guess, the first run has done that already.
-        if !guess.is_empty() {
-            (keys, _) = self.render(text, &Environment::new(), prepared).await?;
-        }
+        // The guess was wrong. Each setting that differs without any variables must have come from
+        // a variable.
+        let keys = if guess.is_empty() {
+            // The run above had no variables.
+            differences
+        } else {
+            let (differences, _) = self.render(text, &Environment::new(), prepared).await?;
+            differences
+        };
+
         // Confirm that passing these settings as variables removes all differences.
         let (unexplained, files) = self
             .render(text, &prepared.as_environment(&keys), prepared)

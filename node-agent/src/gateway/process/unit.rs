@@ -63,6 +63,7 @@ impl Unit {
     pub fn rights(&self) -> Option<Rights> {
         let words = |key| self.values(key).flat_map(str::split_whitespace);
         let user = words("User").next().unwrap_or("root");
+        // `User` may be a numeric id that has no account.
         let without_account = || user.parse().ok().map(|number| Rights::new(number, number));
         let mut rights = Rights::of_account(user).or_else(without_account)?;
         rights.group = words("Group").find_map(find_group).unwrap_or(rights.group);
@@ -77,8 +78,9 @@ impl Unit {
 
     /// Whether systemd starts it at boot, or is starting it now.
     pub fn is_in_use(&self) -> bool {
-        self.values("UnitFileState").ne(["disabled"])
-            || self.values("Job").any(|job| !matches!(job, "" | "0"))
+        let is_disabled = self.values("UnitFileState").eq(["disabled"]);
+        let has_pending_job = self.values("Job").any(|job| !matches!(job, "" | "0"));
+        !is_disabled || has_pending_job
     }
 
     pub fn main_pid(&self) -> Option<i32> {
@@ -118,6 +120,7 @@ impl Unit {
             .flat_map(parse_assignments)
             .collect();
         for file in self.values("EnvironmentFiles") {
+            // A value looks like `/etc/default/kong (ignore_errors=yes)`.
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
             let text = guarded::read_to_string(path).unwrap_or_default();
             let lines = text

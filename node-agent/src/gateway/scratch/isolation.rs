@@ -138,6 +138,7 @@ fn add_dbless_directives(mut text: String, default_http: &str, dialect: &Dialect
             .filter(|dict| !has_shared_dict(&directives, dict.first()))
             .map(|dict| &default_http[dict.span])
             .collect();
+        // The span of a block ends after its opening brace.
         text.insert_str(http.span.end, &missing_dicts);
     }
 
@@ -173,21 +174,19 @@ pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
         .any(|directive| names_external_resource(&directive.name))
 }
 
-/// Whether a directive names, or may bring, something outside the prefix that nginx uses without a
-/// request.
+/// Whether a directive can make nginx use a port, file or program outside its prefix, even if no
+/// request arrives. Modules add their own directives, so this also guesses from parts of the name.
 fn names_external_resource(directive: &str) -> bool {
-    let first = directive.split('_').next();
-    let last = directive.rsplit('_').next();
-    matches!(
+    let is_known = matches!(
         directive,
         "include" | "server" | "pid" | "lock_file" | "master_process" | "lmdb_environment_path"
-    ) || directive.ends_with("_cache_path")
-        || directive.ends_with("_temp_path")
-        || matches!(
-            last,
-            Some("listen" | "log" | "dump" | "cmd" | "command" | "exec" | "socket" | "url")
-        )
-        || matches!(first, Some("exec"))
+    );
+    let names_directory = directive.ends_with("_cache_path") || directive.ends_with("_temp_path");
+    let ends_with_resource = matches!(
+        directive.rsplit('_').next(),
+        Some("listen" | "log" | "dump" | "cmd" | "command" | "exec" | "socket" | "url")
+    );
+    is_known || names_directory || ends_with_resource || directive.starts_with("exec_")
 }
 
 /// What to do with one directive.

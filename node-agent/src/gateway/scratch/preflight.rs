@@ -1,6 +1,6 @@
 //! The preflight: tests that a list of plugins loads, with the node's own Kong and settings, in a
-//! scratch prefix. It also tests that new releases accept their existing configurations. The
-//! running Kong does not change.
+//! temporary (*scratch*) prefix. It also tests that new releases accept their existing
+//! configurations. The running Kong does not change.
 //!
 //! There are two checks:
 //!
@@ -202,9 +202,11 @@ impl PreflightRunner<'_> {
 
         let available = memory::available();
         let is_parse_required = self.declarative_file.is_some();
-        if !is_parse_required && available > self.required_memory {
+        let has_memory_for_one = available > self.required_memory;
+        let has_memory_for_both = available / 2 > self.required_memory;
+        if !is_parse_required && has_memory_for_one {
             CheckOrder::BootFirst
-        } else if is_parse_required && available / 2 > self.required_memory {
+        } else if is_parse_required && has_memory_for_both {
             CheckOrder::Concurrent
         } else {
             CheckOrder::ParseFirst
@@ -213,7 +215,7 @@ impl PreflightRunner<'_> {
 
     async fn parse_first(&self, settings: &Settings) -> Result<Checked, Failure> {
         let parsed = self.parse(&settings.for_parse()).await?;
-        if self.check_declarative_file(&parsed)? == Licence::Missing {
+        if self.check_declarative_file(&parsed)? == DeclarativeCheck::NeedsLicence {
             return self
                 .decide_without_boot(settings, parsed, missing_licence())
                 .await;
@@ -249,7 +251,7 @@ impl PreflightRunner<'_> {
         let (parsed, boot_result) = tokio::join!(self.parse(&parse_config), self.boot(settings));
         let parsed = parsed?;
 
-        if self.check_declarative_file(&parsed)? == Licence::Missing {
+        if self.check_declarative_file(&parsed)? == DeclarativeCheck::NeedsLicence {
             return self
                 .decide_without_boot(settings, parsed, missing_licence())
                 .await;
@@ -259,17 +261,17 @@ impl PreflightRunner<'_> {
 
     /// Fails if the parse check rejected the node's declarative file, unless it only lacked a
     /// licence. The boot check cannot overrule this, because its Kong starts without the file.
-    fn check_declarative_file(&self, parsed: &ParseOutcome) -> Result<Licence, Failure> {
+    fn check_declarative_file(&self, parsed: &ParseOutcome) -> Result<DeclarativeCheck, Failure> {
         if let Some(file) = self.declarative_file
             && let ParseOutcome::ConfigsRejected(reason) = parsed
         {
             if kong_messages::is_about_licence(reason) {
-                return Ok(Licence::Missing);
+                return Ok(DeclarativeCheck::NeedsLicence);
             }
             let message = format!("Kong rejects {}: {reason}", file.display());
             return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
         }
-        Ok(Licence::NoObstacle)
+        Ok(DeclarativeCheck::NotRejected)
     }
 
     /// Combines the results of both checks.
@@ -316,11 +318,13 @@ impl PreflightRunner<'_> {
     }
 }
 
-/// Whether the lack of an Enterprise licence kept Kong from judging the declarative file.
+/// What the parse check says about the declarative file, short of rejecting it.
 #[derive(PartialEq, Eq)]
-enum Licence {
-    Missing,
-    NoObstacle,
+enum DeclarativeCheck {
+    /// Kong Enterprise cannot judge the file without a licence.
+    NeedsLicence,
+    /// Also the result for a node without such a file.
+    NotRejected,
 }
 
 fn missing_licence() -> Failure {
@@ -331,5 +335,6 @@ fn missing_licence() -> Failure {
 }
 
 fn is_missing_licence(failure: &Failure) -> bool {
+    // `CONFIG_BREAKS` is about a plugin's configuration, even if its text mentions a licence.
     failure.code != Code::CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message)
 }

@@ -141,14 +141,16 @@ impl Snapshot {
         prefix: &str,
         visit: &mut dyn FnMut(&[u8]),
     ) -> Option<()> {
+        // Look up the database's record in the main tree, and then search its own tree.
+        let depth = 0;
         let mut database_root = None;
-        self.walk(self.root, database.as_bytes(), 0, &mut |record| {
+        self.walk(self.root, database.as_bytes(), depth, &mut |record| {
             database_root = database_root.or(u64_at(record, offset::ROOT_PAGE));
         })?;
         self.walk(
             database_root.unwrap_or(NO_PAGE),
             prefix.as_bytes(),
-            0,
+            depth,
             visit,
         )
     }
@@ -177,11 +179,12 @@ impl Snapshot {
                 }
             }
             BRANCH => {
-                // A child has the keys from its own up to that of the next one. The first child's
-                // key does not count.
-                let keys = nodes.iter().skip(1).map(|node| node.key);
-                let first = keys.clone().take_while(|key| *key <= prefix).count();
-                let last = keys
+                // The keys from the second node on separate the children. So the number of
+                // separators up to a key is the index of the child that holds it. Find the first
+                // and the last child that can have keys with the prefix.
+                let separators = nodes.iter().skip(1).map(|node| node.key);
+                let first = separators.clone().take_while(|key| *key <= prefix).count();
+                let last = separators
                     .take_while(|key| *key <= prefix || key.starts_with(prefix))
                     .count();
                 for node in nodes.get(first..=last)? {

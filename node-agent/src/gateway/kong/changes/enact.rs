@@ -16,6 +16,10 @@
 //!
 //! Each failure is mapped to what the caller should do: `Waiting` means that it retries later, and
 //! `Refused` that the change has failed for good while Kong is unchanged.
+//!
+//! A *posted* configuration is one that a Kong without a database received through `POST /config`.
+//! A reload must not drop a plugin that it uses. [`IfBroken`] says whether to wait or to reload
+//! anyway if the Admin API answers that check with 5xx.
 
 use std::sync::atomic::Ordering;
 
@@ -88,8 +92,9 @@ impl Kong {
         purpose: Purpose,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
-        if wanted == before {
-            // For a repair, it may be enough to start a plugin server again.
+        let is_repair = wanted == before;
+        if is_repair {
+            // It may be enough to start a plugin server again.
             self.start_servers(wanted).await.map_err(Waiting)?;
         }
         // Kong may already run the change, for example if the agent crashed after the reload.
@@ -125,7 +130,7 @@ impl Kong {
             return Err(Waiting(failure));
         }
 
-        match self.reload_unless_given_up(&plan, progress).await {
+        match self.reload_unless_cancelled(&plan, progress).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure)) => {
                 self.restore_files(&plan).await;
@@ -167,12 +172,14 @@ impl Kong {
             // If the workers hang, a change skips these checks, because its new release may fix the
             // workers. A repair brings no new release, so it waits for their answers.
             let checks = self.check_reload_preconditions(&prepared, &tree, &names);
-            if wanted == before {
+            let is_repair = wanted == before;
+            if is_repair {
                 checks.await
             } else {
                 self.check_if_responsive(&prepared, &names, checks).await
             }
         };
+        // To save time, look for a shortcut in place of `kong prepare` while those checks run.
         let (replacement, preconditions) = tokio::join!(
             self.plan_fast_prepare(&conf, &edited, &prepared, &tree),
             preconditions
@@ -191,6 +198,7 @@ impl Kong {
             .map_err(Refused)?;
         self.check_keeps_nginx_conf(&cli, &tree).map_err(Refused)?;
 
+        // The first change on a node warns if the agent cannot see the command that starts Kong.
         let is_first_change = before.listed.is_empty() && !wanted.listed.is_empty();
         self.record_start_visibility(is_first_change, Some(&tree));
         Ok(ChangePlan {
@@ -235,8 +243,8 @@ impl Kong {
         result
     }
 
-    /// Reloads and proves, but stops as soon as the agent takes the change back.
-    async fn reload_unless_given_up(
+    /// Reloads and proves, but stops as soon as the agent cancels the change.
+    async fn reload_unless_cancelled(
         &self,
         plan: &ChangePlan<'_>,
         progress: Progress<'_>,
@@ -263,7 +271,7 @@ impl Kong {
         tokio::select! {
             biased;
             result = reload => result,
-            // The proof only reads, so it can be dropped.
+            // The reload was sent and only its proof is running, which is safe to drop.
             () = self.proof_given_up.notified() => {
                 self.reloads.fetch_add(1, Ordering::Relaxed);
                 let message = "the change was taken back during its proof";
@@ -334,9 +342,11 @@ impl Kong {
         self.prepare(&cli, &environment).await?;
         self.start_servers(before).await?;
 
-        // Kong is down after a restart by the agent: the new configuration did not start, or the
-        // agent ended during the restart.
-        if tree.is_none() && (self.must_restart() || self.state_file.snapshot().stopped_by_us()) {
+        // Start a Kong that the agent's own restart has left down: either the new configuration did
+        // not start, or the agent ended during the restart.
+        let is_down_after_restart =
+            tree.is_none() && (self.must_restart() || self.state_file.snapshot().stopped_by_us());
+        if is_down_after_restart {
             return self
                 .start_and_prove(before, &cli, &prepared, &environment, progress)
                 .await;
@@ -352,9 +362,17 @@ impl Kong {
             self.check_used_plugins_are_listed(&prepared, &tree, &names),
         )
         .await?;
-        self.reload(before, &[], Purpose::Rescue, &cli, &environment, progress)
-            .await
-            .map_err(ReloadFailure::into_failure)
+        let new_go_releases: &[Digest] = &[];
+        self.reload(
+            before,
+            new_go_releases,
+            Purpose::Rescue,
+            &cli,
+            &environment,
+            progress,
+        )
+        .await
+        .map_err(ReloadFailure::into_failure)
     }
 
     /// Starts a Kong that is down, and verifies that it runs `plugins`.
@@ -389,23 +407,21 @@ impl Kong {
         }
     }
 
-    /// The edit that restores `before`. It also reverts the names that an unproven edit by the
-    /// agent changed.
+    /// The edit that restores `before`. The state file's `pending` record has the plugin names that
+    /// the failed edit added and removed. Those are reverted too, unless that contradicts `before`.
     fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
         let mut change = self.change_for(before);
         let pending = self.state_file.snapshot().pending.unwrap_or_default();
-        change.remove.extend(
-            pending
-                .added
-                .into_iter()
-                .filter(|name| !change.add.contains(name)),
-        );
-        change.add.extend(
-            pending
-                .removed
-                .into_iter()
-                .filter(|name| !change.remove.contains(name)),
-        );
+        for name in pending.added {
+            if !change.add.contains(&name) {
+                change.remove.insert(name);
+            }
+        }
+        for name in pending.removed {
+            if !change.remove.contains(&name) {
+                change.add.insert(name);
+            }
+        }
         change
     }
 }

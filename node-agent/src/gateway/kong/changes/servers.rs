@@ -4,7 +4,10 @@
 //! Each server has a *home*: a directory with its socket and its records. A release may have
 //! several servers at once, because each reload gets a new one (`renew.rs`). The *clients* of a
 //! server are the workers that may use it. A server is first *set up*, which creates its home, and
-//! then started.
+//! then started. Its *keeper* is the process that restarts it.
+//!
+//! kong.conf names a server's home in its `query` setting, the command with which Kong asks for the
+//! plugin's schema. The *prepared* configuration is what `kong prepare` last made of kong.conf.
 
 mod checks;
 mod groups;
@@ -117,11 +120,10 @@ impl Kong {
         self.set_up_servers(wanted).await?;
         for server in self.choose_servers(wanted) {
             let start = move || {
-                // A server that runs other files than those of its release is started anew.
-                if server
+                let runs_wrong_files = server
                     .prove()
-                    .is_err_and(|failure| failure.code == Code::FILES_CHANGED)
-                {
+                    .is_err_and(|failure| failure.code == Code::FILES_CHANGED);
+                if runs_wrong_files {
                     server.stop();
                 }
                 server.start()
@@ -134,7 +136,8 @@ impl Kong {
     /// Creates or updates the server's home, with its user, variables and clients.
     async fn set_up_server(&self, server: &Server) -> Result<(), Failure> {
         let tree = ProcessTree::of(self.prefix());
-        // A control plane only queries a server and never runs it, so it needs no user.
+        // A Kong with the role `control_plane` only queries a server and never runs it, so it needs
+        // no user.
         let serves_requests = self
             .setting("role")
             .is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);

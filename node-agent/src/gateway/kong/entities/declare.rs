@@ -138,6 +138,7 @@ impl Configurations for Kong {
         self.schemas().get(release)
     }
 
+    /// A hash that changes with Kong's plugin configurations, and with its declarative file.
     async fn configuration_digest(&self) -> Result<u64, Failure> {
         let entities = self.entities_api()?.configuration_digest().await?;
         if self.read_prepared()?.home() == ConfigHome::Database {
@@ -160,12 +161,15 @@ impl Configurations for Kong {
     }
 
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
+        // Check even an edit that leaves the file unchanged.
         let kong_differs = true;
         self.plan_declarative_edit(edit, kong_differs)
             .await
             .map(drop)
     }
 
+    /// Returns the entries of `edit` that Kong rejects, by id. If there are any, the file stays as
+    /// it was.
     async fn declare(
         &self,
         edit: &Edit,
@@ -176,6 +180,7 @@ impl Configurations for Kong {
         let mut edit = edit.clone();
         edit.schemas
             .extend(self.schemas().of(&self.running_plugins()));
+        // Remember which entries of the file are kctl's.
         self.record_managed_entries(
             edit.put.iter().filter_map(|entry| entry.id.clone()),
             &edit.delete,
@@ -184,6 +189,7 @@ impl Configurations for Kong {
         let Some((file, text)) = self.plan_declarative_edit(&edit, kong_differs).await? else {
             return Ok(BTreeMap::new());
         };
+        // Write the text to a temporary file. `commit` below puts it in place.
         let staged = if text == file.text {
             None
         } else {

@@ -26,7 +26,8 @@ impl Kong {
     /// first sample has read them.
     pub fn has_traffic_history(&self) -> bool {
         let sampler = self.sampler.lock();
-        sampler.has_history || sampler.worker_set.is_none()
+        let awaits_first_sample = sampler.worker_set.is_none();
+        sampler.has_history || awaits_first_sample
     }
 
     /// Reads the logs up to their ends.
@@ -37,6 +38,7 @@ impl Kong {
         tree: &ProcessTree,
     ) -> LogHistory {
         let answers = sampler.access_log.as_mut().and_then(read_responses);
+        // A Kong without a proxy listener has no traffic that could be missing.
         sampler.has_history = answers.is_some() || !has_proxy(prepared);
 
         let mut errors = Vec::new();
@@ -119,7 +121,8 @@ fn read_responses(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Tim
         }
     });
 
-    if has_lines && !has_times && written_at(file) >= window_start {
+    let format_lacks_times = has_lines && !has_times;
+    if format_lacks_times && written_at(file) >= window_start {
         return None;
     }
     Some(seconds)

@@ -70,6 +70,7 @@ impl Reference {
         let mut references = Vec::new();
         for word in words {
             match (references.last_mut(), word.to_str().and_then(parse_version)) {
+                // `NAME VERSION`: the word completes the previous rock, which has no version yet.
                 (Some(Self::Rock(rock)), Some(version)) if rock.is_any() => {
                     *rock = Requirement::exactly(&rock.full_name(), version);
                 }
@@ -112,6 +113,7 @@ fn parse_version(word: &str) -> Option<RockVersion> {
     let first = word.split(['.', '-']).next()?;
     let number = first.strip_prefix('v').unwrap_or(first);
     let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
+    // LuaRocks names development versions like `scm` or `dev-1`.
     let is_branch = matches!(
         word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-'),
         "scm" | "dev" | "cvs"

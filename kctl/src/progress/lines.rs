@@ -13,6 +13,9 @@ use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
 use super::{WaitThrottle, count_verified_nodes, describe_wait, render_traffic_table};
 
+/// Stands in for a node's name in the throttle, so that the traffic table is printed once per step.
+const TRAFFIC_TABLE_KEY: &str = "its evidence";
+
 #[derive(Debug)]
 pub(super) struct Lines {
     /// The indexes of the steps whose end was printed.
@@ -38,11 +41,12 @@ impl Lines {
             }
         }
 
-        // A reason may be printed again in each step. Nodes with the same reason share a line.
-        let stage = self.printed_steps.len().to_string();
+        // The throttle lets a reason through once for each key, so each step gets its own key.
+        // Nodes with the same reason share a line.
+        let step_key = self.printed_steps.len().to_string();
         let mut waits_by_reason = BTreeMap::<_, Vec<&WaitingOn>>::new();
         for wait in &view.waiting_on {
-            if self.waits.should_print_update(&stage, wait) {
+            if self.waits.should_print_update(&step_key, wait) {
                 waits_by_reason.entry(&wait.reason).or_default().push(wait);
             }
         }
@@ -61,7 +65,6 @@ impl Lines {
         }
 
         // The user needs the traffic figures to decide whether a paused operation continues.
-        // "its evidence" is only a key for the throttle, which lets them through once in a step.
         let has_traffic = view
             .new_traffic
             .as_ref()
@@ -70,7 +73,7 @@ impl Lines {
             && has_traffic
             && self
                 .waits
-                .should_print(&stage, &Code::PAUSED, "its evidence")
+                .should_print(&step_key, &Code::PAUSED, TRAFFIC_TABLE_KEY)
         {
             lines.extend(
                 render_traffic_table(view)

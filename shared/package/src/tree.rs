@@ -58,7 +58,7 @@ enum Category {
     OtherCode,
     InnerArchive,
     /// Lua in tests and vendored trees. A rockspec may list it as a module.
-    IgnoredLua,
+    TestOrVendoredLua,
 }
 
 impl Category {
@@ -66,7 +66,7 @@ impl Category {
         Self::Plugin,
         Self::OtherCode,
         Self::InnerArchive,
-        Self::IgnoredLua,
+        Self::TestOrVendoredLua,
     ];
 
     /// `None` for a file whose content is not kept.
@@ -74,7 +74,7 @@ impl Category {
         if path::is_hidden(path) {
             None
         } else if is_test_or_vendored(path) {
-            path.ends_with(".lua").then_some(Self::IgnoredLua)
+            path.ends_with(".lua").then_some(Self::TestOrVendoredLua)
         } else if path::split_plugin_path(path).is_some() {
             Some(Self::Plugin)
         } else if path.ends_with(".lua")
@@ -95,7 +95,7 @@ impl Category {
         match self {
             Self::Plugin | Self::OtherCode => MAX_TOTAL_BYTES,
             Self::InnerArchive => MAX_INNER,
-            Self::IgnoredLua => MAX_FILE_BYTES,
+            Self::TestOrVendoredLua => MAX_FILE_BYTES,
         }
     }
 
@@ -111,10 +111,13 @@ impl Category {
 fn is_test_or_vendored(path: &str) -> bool {
     // The outermost directory of an archive may be called anything, `test` too.
     let inner = path.split_once('/').map_or("", |(_, inner)| inner);
-    // So may a plugin and its subdirectories: only those above `kong/plugins` count.
-    let is_in_real_plugin =
-        path::split_plugin_path(path).is_some_and(|place| !path::is_in_ignored_dir(place.base_dir));
-    path::is_in_ignored_dir(inner) && !is_in_real_plugin
+    path::is_in_ignored_dir(inner) && !is_in_real_plugin(path)
+}
+
+/// Whether the path is in a `kong/plugins/NAME` outside of tests and vendored code. The plugin
+/// itself and its subdirectories may have any name, even `test`.
+fn is_in_real_plugin(path: &str) -> bool {
+    path::split_plugin_path(path).is_some_and(|place| !path::is_in_ignored_dir(place.base_dir))
 }
 
 impl Tree {
@@ -153,17 +156,13 @@ impl Tree {
         self.insert(path, Node::Directory)
     }
 
-    /// Adds a symbolic link. A link that leads out is always rejected, any other only if the plugin
-    /// needs it.
+    /// Adds a symbolic link. Rejects one that leads out of the tree, or is among a plugin's files.
     pub fn add_link(&mut self, raw_path: &[u8], target: &[u8]) -> Result<(), Fault> {
         let path = self.count_and_normalize(raw_path)?;
         if path::leads_out(&path, target) {
             return Err(escaping_link_error(&path, &String::from_utf8_lossy(target)));
         }
-        if path::split_plugin_path(&path)
-            .is_some_and(|place| !path::is_in_ignored_dir(place.base_dir))
-            && !path::is_hidden(&path)
-        {
+        if is_in_real_plugin(&path) && !path::is_hidden(&path) {
             return Err(link_in_plugin_error(&path));
         }
         self.insert(path, Node::Link)

@@ -9,9 +9,9 @@ use serde_json::{Map, Value, json};
 
 use crate::{RockVersion, is_name};
 
-/// The names of a server's manifest, in the order in which to try them. LuaRocks does not update
-/// the one in JSON, so those that it writes come first. The last one also lists rocks that exclude
-/// Lua 5.1.
+/// The names of a server's manifest, in the order in which to try them. The JSON file comes late
+/// because LuaRocks does not update it, so it may be out of date. Plain `manifest` comes last
+/// because it also lists rocks that exclude Lua 5.1.
 pub const MANIFESTS: [&str; 4] = [
     "manifest-5.1.zip",
     "manifest-5.1",
@@ -99,6 +99,7 @@ impl Manifest {
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         match bytes.trim_ascii_start() {
+            // The signature of a zip file.
             [b'P', b'K', 3, 4, ..] => Self::from_lua(&unzip(bytes)?),
             [b'{', ..] => Self::from_json(bytes),
             _ => Self::from_lua(bytes),

@@ -25,8 +25,9 @@ pub enum Subject {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     pub subject: Subject,
-    /// Hash of the nonce of the agent that the certificate was issued to. It tells two machines
-    /// with one node id apart. Members and certificates from an operator have none.
+    /// Hash of the *nonce*, the random id of the agent installation that the certificate was issued
+    /// to. It tells two machines with one node id apart. Members and certificates from an operator
+    /// have none.
     pub installation: Option<Digest>,
 }
 

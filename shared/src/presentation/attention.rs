@@ -8,6 +8,7 @@
 mod find;
 mod remedy;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codes::Code;
@@ -38,7 +39,8 @@ pub struct AttentionItem {
 impl AttentionItem {
     /// Sorts errors before warnings. A database outage comes first, because it blocks every fix.
     fn sort_key(&self) -> impl Ord + use<> {
-        (self.code != Code::DATABASE_UNREACHABLE, !self.is_error)
+        let is_outage = self.code == Code::DATABASE_UNREACHABLE;
+        (Reverse(is_outage), Reverse(self.is_error))
     }
 
     fn to_view(&self, nodes: Vec<&str>) -> AttentionView {
@@ -102,7 +104,7 @@ const CONSEQUENCES: &[(Code, Code)] = &[
 /// Lists the problems, worst first. Nodes that have the same problem share one entry.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let items = find_problems(view);
-    let codes_by_node = items
+    let node_code_pairs = items
         .iter()
         .map(|item| (item.node.as_deref(), &item.code))
         .collect();
@@ -111,7 +113,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let mut groups: Vec<(&AttentionItem, Vec<&str>)> = Vec::new();
     let mut index_by_problem = BTreeMap::new();
     for item in &items {
-        if is_consequence(item, &codes_by_node) {
+        if is_consequence(item, &node_code_pairs) {
             continue;
         }
         let problem = (&item.code, &item.subject, &item.message, &item.remedy);
@@ -124,7 +126,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     }
 
     // Within one severity, problems of more nodes come first.
-    groups.sort_by_key(|(item, nodes)| (item.sort_key(), std::cmp::Reverse(nodes.len())));
+    groups.sort_by_key(|(item, nodes)| (item.sort_key(), Reverse(nodes.len())));
     groups
         .into_iter()
         .map(|(item, nodes)| item.to_view(nodes))
@@ -132,9 +134,9 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
 }
 
 /// Whether the item's node also has a problem that causes this one.
-fn is_consequence(item: &AttentionItem, codes_by_node: &BTreeSet<(Option<&str>, &Code)>) -> bool {
+fn is_consequence(item: &AttentionItem, node_code_pairs: &BTreeSet<(Option<&str>, &Code)>) -> bool {
     CONSEQUENCES.iter().any(|(consequence, cause)| {
-        *consequence == item.code && codes_by_node.contains(&(item.node.as_deref(), cause))
+        *consequence == item.code && node_code_pairs.contains(&(item.node.as_deref(), cause))
     })
 }
 

@@ -2,8 +2,9 @@
 //!
 //! A *pod* is a running Kong with its agent. Pods start under a few node names, lose their
 //! connection, and end. An ending pod sends a *goodbye*, which asks the leader to forget its node.
-//! A node that the leader does not hear is *silent*. Each operation has two waves: one node, then
-//! the rest. Sets of nodes are bit masks.
+//! A node that the leader does not hear is *silent*. Each operation has two waves: one node (the
+//! *canary*), then the rest. A node *proves* a wave by reporting that it has reached its *spec*,
+//! the desired state from the leader. Sets of nodes are bit masks.
 //!
 //! [`leader`] has the decisions; this file has the pods, the events and the invariants.
 //!
@@ -42,7 +43,7 @@ const SILENT_NODE_NAMED: &str = "a silent node is named";
 /// A node may have the plugin although its group does not.
 const LEFTOVER: &str = "a leftover";
 
-/// A guard to leave out.
+/// A deliberate bug, which the checker must find as a violated invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// A wave passes although no node is left that proved the release.
@@ -114,6 +115,7 @@ enum PodState {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Pod {
+    /// Identifies this run of the agent. Later runs under the same name compare greater.
     start: Start,
     state: PodState,
     /// The newest spec from a session.
@@ -228,9 +230,11 @@ impl World {
             }
             for has_plugin in [false, true] {
                 actions.push(Action::Start { node, has_plugin });
-                // A restart changes what the pod has only if it boots with the spec of a lagging
-                // member. An agent that has had a session rejects such a spec.
-                let is_possible = pod.spec.is_none() || has_plugin == pod.has_plugin;
+                // At a restart, an outdated spec from a lagging member can add or remove the
+                // plugin. But an agent that has stored a spec rejects older ones, and so keeps its
+                // state.
+                let accepts_outdated_spec = pod.spec.is_none();
+                let is_possible = accepts_outdated_spec || has_plugin == pod.has_plugin;
                 let has_run_before = pod.start.boot > 0;
                 if has_run_before && is_possible {
                     actions.push(Action::Restart { node, has_plugin });
@@ -333,7 +337,8 @@ impl World {
     /// Applies a command, and checks it if it is accepted.
     fn commit(&mut self, setup: &Setup, command: Command) {
         let before = self.cluster.clone();
-        if self.cluster.apply(setup, command).is_none() {
+        let is_rejected = self.cluster.apply(setup, command).is_none();
+        if is_rejected {
             return;
         }
 
@@ -345,10 +350,10 @@ impl World {
                 }
             }
             Command::Excuse { node, start } | Command::Forget { node, start } => {
-                self.require(
-                    GOODBYE,
-                    before.records[node].is_some_and(|record| record.start <= start),
-                );
+                // The command is about the agent run `start`, and must not hit a later run.
+                let hits_no_later_run =
+                    before.records[node].is_some_and(|record| record.start <= start);
+                self.require(GOODBYE, hits_no_later_run);
                 // The leader ends the session.
                 if self.pods[node].state == PodState::Connected {
                     self.pods[node].state = PodState::Connecting;
@@ -360,7 +365,8 @@ impl World {
                 arrival,
                 ..
             } => {
-                // A verdict on a former node of this name is no proof.
+                // `Settle` records that a node has done its wave. It is no proof if another pod has
+                // arrived under that name since.
                 let is_same_node =
                     before.records[node].is_some_and(|record| record.arrival == arrival);
                 if is_same_node {

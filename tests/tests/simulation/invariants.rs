@@ -1,7 +1,9 @@
 //! Checks the invariants of ARCHITECTURE.md after every event of the simulation.
 //!
 //! An *entity* is a plugin configuration in Kong, and a *barrier* is the check that ends a step of
-//! an operation. A *nonce* identifies one installation of an agent.
+//! an operation. A *nonce* identifies one installation of an agent. A removal deletes the entities
+//! (*detach*), drops the plugin from the nodes with an Admin API and then from the others
+//! (*disable*), and deletes its files (*purge*).
 //!
 //! This file checks each command that the log accepts:
 //!
@@ -72,12 +74,13 @@ pub fn require(name: &'static str, holds: bool, detail: impl FnOnce() -> String)
 /// Checks events, and keeps the history that the checks need beyond the state of the world.
 #[derive(Debug, Default)]
 pub struct Checker {
-    /// Entities that a removal has recorded in the log, and those that an applier has saved.
+    /// Entities that a removal has recorded in the log, which allows their deletion.
     recorded_entities: BTreeSet<String>,
+    /// Entities of which an agent has saved a copy.
     saved_entities: BTreeSet<String>,
     pub deleted_by_hand: BTreeSet<String>,
     /// The spec that each installation of an agent follows, by its nonce.
-    fences: BTreeMap<String, Fence>,
+    spec_versions: BTreeMap<String, Fence>,
     /// The registered start of each installation, by its nonce.
     boots: BTreeMap<String, u64>,
     node_lifecycle: LifecycleChecker,
@@ -148,7 +151,7 @@ impl Checker {
     /// that they have not gone back (I8).
     pub fn check_fence(&mut self, node: &NodeId, nonce: &str, fence: Fence) -> CheckResult {
         let former = self
-            .fences
+            .spec_versions
             .insert(nonce.to_owned(), fence)
             .unwrap_or_default();
         require("I8", former <= fence, || {
@@ -160,7 +163,7 @@ impl Checker {
 
     /// Allows an installation to go back, because its disk was restored from an image.
     pub fn forget_fence(&mut self, nonce: &str) {
-        self.fences.remove(nonce);
+        self.spec_versions.remove(nonce);
     }
 
     /// Checks a command that was accepted. `snapshot` has the state after it, and the nodes at that
@@ -278,7 +281,7 @@ impl Checker {
                 self.check_no_entities(UNLOAD_BARRIER, plugin, snapshot)?;
                 check_no_old_workers(operation, snapshot)
             }
-            Some(next) if is_behind_admin_fence(operation, next, snapshot) => {
+            Some(next) if disables_nodes_without_admin_api(operation, next, snapshot) => {
                 self.check_no_entities(ADMIN_API_FENCE, plugin, snapshot)
             }
             _ => Ok(()),
@@ -350,10 +353,15 @@ fn check_dispatch(operation: &Operation, step: usize) -> CheckResult {
     })
 }
 
-/// Whether the step disables the plugin on nodes without an Admin API.
-fn is_behind_admin_fence(operation: &Operation, step: &Step, snapshot: &Snapshot<'_>) -> bool {
-    // A wave whose pods have all gone drops nothing.
-    let is_deserted = step.nodes.is_empty() && operation.churn.is_some();
+/// Such a step comes after every node with an Admin API has dropped the plugin.
+fn disables_nodes_without_admin_api(
+    operation: &Operation,
+    step: &Step,
+    snapshot: &Snapshot<'_>,
+) -> bool {
+    // A wave whose ephemeral nodes have all gone drops nothing.
+    let has_ephemeral_nodes = operation.churn.is_some();
+    let is_deserted = has_ephemeral_nodes && step.nodes.is_empty();
     step.kind == StepKind::Disable
         && !is_deserted
         && !step.nodes.keys().any(|node| snapshot.has_admin_api(node))

@@ -31,6 +31,18 @@ const SLOW_NETWORK: &str = "a slow network";
 const HOST_CRASH: &str = "a host crashes";
 const KONG_STOP: &str = "Kong stops";
 
+/// The probability of each fault in percent.
+const FAULT_PERCENTAGES: [(&str, i32); 8] = [
+    (PARTITION, 22),
+    (ONE_WAY_PARTITION, 10),
+    (ISOLATION, 10),
+    (HELD_MESSAGES, 14),
+    (BROKEN_CONNECTIONS, 6),
+    (SLOW_NETWORK, 8),
+    (HOST_CRASH, 20),
+    (KONG_STOP, 10),
+];
+
 /// Faults that must happen at least once in a set of runs.
 pub const FAULT_KINDS: [&str; 8] = [
     PARTITION,
@@ -60,7 +72,7 @@ pub struct Chaos {
     next_fault_ms: u64,
     /// Repairs by time, then in the order of the faults.
     repairs: BTreeMap<(u64, u64), Repair>,
-    serial: u64,
+    repairs_scheduled: u64,
     world: SharedWorld,
 }
 
@@ -74,7 +86,7 @@ impl Chaos {
             rng,
             next_fault_ms: 0,
             repairs: BTreeMap::new(),
-            serial: 0,
+            repairs_scheduled: 0,
             world,
         }
     }
@@ -83,10 +95,27 @@ impl Chaos {
         from[self.rng.random_range(0..from.len())]
     }
 
+    fn pick_fault(&mut self) -> &'static str {
+        let mut roll: i32 = self.rng.random_range(0..100);
+        for (fault, percentage) in FAULT_PERCENTAGES {
+            if roll < percentage {
+                return fault;
+            }
+            roll -= percentage;
+        }
+        unreachable!("the percentages add up to 100")
+    }
+
+    /// Schedules `repair` after a random delay in the range `delay_ms`.
     fn schedule_repair(&mut self, now: u64, delay_ms: Range<u64>, repair: Repair) {
-        self.serial += 1;
-        self.repairs
-            .insert((now + self.rng.random_range(delay_ms), self.serial), repair);
+        self.repairs_scheduled += 1;
+        self.repairs.insert(
+            (
+                now + self.rng.random_range(delay_ms),
+                self.repairs_scheduled,
+            ),
+            repair,
+        );
     }
 
     fn record_fault(&self, fault: &'static str, targets: &str) {
@@ -129,41 +158,40 @@ impl Chaos {
         let a = self.pick(&all);
         let b = self.pick(&all);
         let pair = format!("{a} {b}");
-        // The width of a range is the fault's probability in percent.
-        match self.rng.random_range(0..100) {
-            0..22 if a != b => {
+        match self.pick_fault() {
+            PARTITION if a != b => {
                 sim.partition(a, b);
                 self.record_fault(PARTITION, &pair);
                 self.schedule_repair(now, 300..6_000, Repair::Reconnect(a, b));
             }
-            22..32 if a != b => {
+            ONE_WAY_PARTITION if a != b => {
                 sim.partition_oneway(a, b);
                 self.record_fault(ONE_WAY_PARTITION, &pair);
                 self.schedule_repair(now, 300..6_000, Repair::Reconnect(a, b));
             }
-            32..42 => {
+            ISOLATION => {
                 hosts()
                     .filter(|other| *other != a)
                     .for_each(|other| sim.partition(a, other));
                 self.record_fault(ISOLATION, a);
                 self.schedule_repair(now, 300..6_000, Repair::Rejoin(a));
             }
-            42..56 if a != b => {
+            HELD_MESSAGES if a != b => {
                 sim.hold(a, b);
                 self.record_fault(HELD_MESSAGES, &pair);
                 self.schedule_repair(now, 200..4_000, Repair::ReleaseMessages(a, b));
             }
-            56..62 => {
+            BROKEN_CONNECTIONS => {
                 sim.set_fail_rate(0.02);
                 self.record_fault(BROKEN_CONNECTIONS, "");
                 self.schedule_repair(now, 300..3_000, Repair::ResetFailRate);
             }
-            62..70 => {
+            SLOW_NETWORK => {
                 sim.set_max_message_latency(SLOW_LATENCY);
                 self.record_fault(SLOW_NETWORK, "");
                 self.schedule_repair(now, 500..4_000, Repair::ResetLatency);
             }
-            70..90 => {
+            HOST_CRASH => {
                 let daemons: Vec<_> = MEMBERS.into_iter().chain(NODES).collect();
                 let host = self.pick(&daemons);
                 if sim.is_host_running(host) {
@@ -172,7 +200,7 @@ impl Chaos {
                     self.schedule_repair(now, 50..7_000, Repair::RestartHost(host));
                 }
             }
-            90..100 => {
+            KONG_STOP => {
                 let node = self.pick(&NODES);
                 let mut world = lock(&self.world);
                 if world.node(node).is_up {
@@ -182,6 +210,7 @@ impl Chaos {
                     self.schedule_repair(now, 100..6_000, Repair::StartKong(node));
                 }
             }
+            // The fault needs two hosts, but the same one was drawn twice.
             _ => {}
         }
     }

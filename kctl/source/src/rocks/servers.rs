@@ -8,6 +8,8 @@
 //! - Its *route* is the list of servers to ask for it, in order: its origin alone, else all.
 //! - An *offer* is one file of the rock on one server.
 //! - A *manifest* is the file in which a server lists its rocks.
+//! - An [`Index`] holds a server's manifest, or the failure to read it, or both if a later search
+//!   for files that the manifest omits has failed.
 //! - A *namespace* is the part of a server that has the rocks of one user, as in `USER/NAME`.
 //!
 //! A lookup downloads the manifests along the route, each into an [`Index`], and collects the
@@ -92,7 +94,7 @@ struct RouteWalk<'a> {
 
 /// On which servers to look for files that their manifests leave out.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SearchDepth {
+enum UnlistedSearch {
     UntilFound,
     AllServers,
 }
@@ -208,6 +210,7 @@ impl Servers {
         plugin_origin: &RockOrigin,
         libraries: &[RockOrigin],
     ) -> Result<(), Fault> {
+        // Drop the default server. It returns below if a part of the release came from it.
         let mut list = if self.is_chosen_by_user() {
             self.list.clone()
         } else {
@@ -398,15 +401,17 @@ impl Servers {
     /// has no matching version, this searches the rest of that server before the next one.
     ///
     /// # Errors
-    /// That of a server which may have the rock, and which kctl must not skip.
+    /// The failure of a server that may have the rock and must not be skipped.
     pub async fn find(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
-        self.fill_indexes(wanted, SearchDepth::UntilFound).await?;
+        self.fill_indexes(wanted, UnlistedSearch::UntilFound)
+            .await?;
         self.collect_offers(wanted)
     }
 
     /// Like [`Self::find`], but searches every server in full, even after a match.
     pub async fn find_all(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
-        self.fill_indexes(wanted, SearchDepth::AllServers).await?;
+        self.fill_indexes(wanted, UnlistedSearch::AllServers)
+            .await?;
         self.collect_offers(wanted)
     }
 
@@ -414,7 +419,7 @@ impl Servers {
     async fn fill_indexes(
         &mut self,
         wanted: &Requirement,
-        depth: SearchDepth,
+        search: UnlistedSearch,
     ) -> Result<(), Fault> {
         self.load_manifests(wanted).await?;
         for server in self.route(wanted) {
@@ -431,18 +436,25 @@ impl Servers {
             let Some(index) = self.indexes.get_mut(&server.address()) else {
                 continue;
             };
-            if depth == SearchDepth::AllServers || !index.has(wanted) {
-                index.add_unlisted(&server, &self.http, wanted).await;
-            }
-            if depth == SearchDepth::UntilFound && index.has(wanted) {
-                break;
+            match search {
+                UnlistedSearch::AllServers => {
+                    index.add_unlisted(&server, &self.http, wanted).await;
+                }
+                UnlistedSearch::UntilFound => {
+                    if !index.has(wanted) {
+                        index.add_unlisted(&server, &self.http, wanted).await;
+                    }
+                    if index.has(wanted) {
+                        break;
+                    }
+                }
             }
         }
         Ok(())
     }
 
-    /// Returns the offers. A server that must not be skipped is an error only if no server before
-    /// it has a matching version.
+    /// Returns the offers. If a failed server has ended the route early, that is an error only if
+    /// the servers before it have no matching version.
     fn collect_offers(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
         let offers = self.offers(wanted);
         let has_match = offers
@@ -482,7 +494,8 @@ impl Servers {
         let usual_names = ["kong-plugin-", "", "kong-"]
             .map(|prefix| Requirement::any(&format!("{prefix}{plugin}")));
         for wanted in &usual_names {
-            self.fill_indexes(wanted, SearchDepth::UntilFound).await?;
+            self.fill_indexes(wanted, UnlistedSearch::UntilFound)
+                .await?;
         }
         let mut offers: Vec<_> = usual_names
             .iter()

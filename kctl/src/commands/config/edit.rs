@@ -42,7 +42,8 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         configs: vec![config],
         ..ConfigsRequest::default()
     };
-    if with_nulls != values {
+    let resets_a_field = with_nulls != values;
+    if resets_a_field {
         check_field_names(ctx, request.clone(), &with_nulls).await?;
     }
     confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
@@ -192,6 +193,7 @@ pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
 }
 
+/// Makes kctl manage configurations that were created without it.
 pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let views = find_named_configs(ctx, &args).await?;
     let configs = views.into_iter().filter_map(|view| view.config).collect();

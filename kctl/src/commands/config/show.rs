@@ -34,8 +34,9 @@ impl Secrets {
     }
 }
 
-/// Fetches all configurations of a group. With a `scope`, the leader sets `effective` on those that
-/// apply to a request in that scope.
+/// Fetches all configurations of a group. With a `scope`, each view's `effective` says what happens
+/// to a request in that scope: Kong uses the configuration (`Some(true)`), a more specific one wins
+/// (`Some(false)`), or it does not apply (`None`).
 pub async fn fetch_configs(
     ctx: &CommandContext,
     group: &str,
@@ -196,7 +197,8 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     }
 
     if !ctx.printer.is_table() {
-        return print(ctx, &views, Vec::new);
+        let unused_table = Vec::new;
+        return print(ctx, &views, unused_table);
     }
     if args.effective {
         return ctx

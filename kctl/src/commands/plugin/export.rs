@@ -2,6 +2,8 @@
 //!
 //! It gets the releases as an install would, or from the cluster. All checks come before the first
 //! write.
+//!
+//! The *lock* is the file that records which rocks were chosen, so that a later run gets the same.
 
 mod check;
 mod servers;
@@ -36,7 +38,8 @@ use tree::{Target, Tree};
 struct Release {
     loaded: LoadedPackage,
     signatures: BTreeSet<String>,
-    /// Whether an agent that uses the export as its fallback writes the release's nginx settings.
+    /// Whether to write the release's nginx settings. This is for an agent that starts Kong from
+    /// the export because it cannot reach the cluster.
     set_nginx: bool,
 }
 
@@ -58,11 +61,13 @@ struct PluginOutput {
 }
 
 /// The destination of an export: a container image with one of these Kongs and no other plugins.
-struct Image(Vec<KnownKong>);
+struct TargetImage {
+    kongs: Vec<KnownKong>,
+}
 
-impl Destination for Image {
+impl Destination for TargetImage {
     async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
-        Ok(self.0.clone())
+        Ok(self.kongs.clone())
     }
 
     async fn plugins(&self) -> Result<Vec<PluginView>, Fault> {
@@ -92,10 +97,11 @@ impl Destination for Image {
 pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     let target = Target::of(args)?;
     let kong = LocalKong::find(args.linter.kong).await;
-    let image = Image(vec![
-        check::choose_kong(kong.as_ref(), args.linter.kong)
-            .unwrap_or(KnownKong::of_line(KnownKong::NEWEST)),
-    ]);
+    let target_kong = check::choose_kong(kong.as_ref(), args.linter.kong)
+        .unwrap_or(KnownKong::of_line(KnownKong::NEWEST));
+    let image = TargetImage {
+        kongs: vec![target_kong],
+    };
 
     let mut releases = Vec::new();
     let mut new_lock = None;
@@ -128,7 +134,7 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     // With `--provided`, the image has libraries whose modules kctl does not know.
     let has_provided = !args.source.rocks.provided.is_empty()
         || new_lock.as_ref().is_some_and(NewLock::has_provided);
-    check::check_releases(&releases, &args.linter, &image.0, has_provided)?;
+    check::check_releases(&releases, &args.linter, &image.kongs, has_provided)?;
     test_and_write(
         printer,
         args,

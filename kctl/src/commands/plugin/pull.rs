@@ -88,6 +88,7 @@ fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> 
 
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
+    // A packed module with the name of one of Kong's own needs --allow-shadow.
     let allow_shadow = package
         .extras
         .iter()

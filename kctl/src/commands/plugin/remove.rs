@@ -22,6 +22,7 @@ use crate::confirmation;
 use crate::fail::Outcome;
 use crate::output::warn;
 
+/// Removes the plugins up to and including `step`.
 pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
     let verb = if matches!(step, RemoveStep::Disable) {
         "disable"
@@ -114,7 +115,8 @@ async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRe
     .await
 }
 
-/// The result of a removal. `note` lists what stays on the nodes.
+/// The result of a removal. `view` is its operation, if one was started. `note` lists what stays on
+/// the nodes.
 fn describe_removal(
     name: &str,
     target: &TargetArgs,
@@ -124,7 +126,7 @@ fn describe_removal(
     let Some(view) = view else {
         return summary::indent_note(note);
     };
-    // It has the form `, 1.5s`.
+    // This is `, 1.5s`, or empty. The sentences below turn it into `, in 1.5s` and ` in 1.5s`.
     let duration = describe_duration(view);
     let result = if view.partial {
         format!(

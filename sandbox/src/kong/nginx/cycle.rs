@@ -93,12 +93,14 @@ impl Cycle {
             .get("nginx_main_worker_shutdown_timeout")
             .and_then(parse_duration);
 
+        // The host is the Rust state behind the Lua VM's `ngx` and `kong` modules.
         let host = Rc::new(Host::new(
             conf.clone(),
             node_id.to_owned(),
             Phase::Init,
             None,
         ));
+        // During init, `ngx.worker.id()` is 0 at a start, and nil at a reload.
         if trigger == Trigger::Start {
             host.worker_id.set(Some(0));
         }
@@ -117,7 +119,8 @@ impl Cycle {
                 .write(|stored| replace_entities(stored, data))
                 .map_err(|error| CycleError::Lua(error.to_string()))?;
         }
-        // Without a database, each worker counts its own builds.
+        // With a database, init builds the router and the plugin iterator. Without one, each worker
+        // does so, and counts its own builds.
         if host.store.is_database() {
             shared.count_router_build();
             shared.count_iterator_build();

@@ -1,4 +1,4 @@
-//! The main loop of the stand-in's nginx master: handles signals and manages workers.
+//! The main loop of the simulated Kong's nginx master: handles signals and manages workers.
 //!
 //! - HUP reloads: the master loads the configuration, forks a new *worker set*, and then lets the
 //!   older sets drain. If loading fails, the old workers stay.
@@ -43,7 +43,7 @@ struct Master<'a> {
     worker_set: u64,
     children: BTreeMap<i32, Child>,
     /// When the older worker sets are to start draining.
-    handover_at: Option<Instant>,
+    drain_old_workers_at: Option<Instant>,
     /// Set by QUIT or TERM: nothing is respawned any more.
     stopping: Option<Stop>,
 }
@@ -70,11 +70,11 @@ pub fn run(
         node_id,
         worker_set: 1,
         children: BTreeMap::new(),
-        handover_at: None,
+        drain_old_workers_at: None,
         stopping: None,
     };
     master.spawn_all();
-    while !(master.stopping.is_some() && master.children.is_empty()) {
+    while !master.has_stopped() {
         let signal = raw::wait_signal(master.timeout());
         if let Some(signal) = signal {
             master.handle_signal(signal);
@@ -87,10 +87,17 @@ pub fn run(
 }
 
 impl Master<'_> {
+    fn has_stopped(&self) -> bool {
+        self.stopping.is_some() && self.children.is_empty()
+    }
+
     /// How long the master may wait for a signal before its next deadline.
     fn timeout(&self) -> Duration {
         let kill_at = self.stopping.and_then(|stop| stop.kill_at);
-        let next = [self.handover_at, kill_at].into_iter().flatten().min();
+        let next = [self.drain_old_workers_at, kill_at]
+            .into_iter()
+            .flatten()
+            .min();
         next.map_or(IDLE_TIMEOUT, |at| {
             at.saturating_duration_since(Instant::now())
         })
@@ -148,8 +155,8 @@ impl Master<'_> {
 
     fn handle_deadlines(&mut self) {
         let now = Instant::now();
-        if self.handover_at.is_some_and(|at| at <= now) {
-            self.handover_at = None;
+        if self.drain_old_workers_at.is_some_and(|at| at <= now) {
+            self.drain_old_workers_at = None;
             let worker_set = self.worker_set;
             self.signal_workers(Signal::QUIT, |child| child.worker_set < worker_set);
         }
@@ -215,7 +222,7 @@ impl Master<'_> {
         self.worker_set += 1;
         log::write("notice", "start worker processes");
         self.spawn_all();
-        self.handover_at = Some(Instant::now() + HANDOVER_DELAY);
+        self.drain_old_workers_at = Some(Instant::now() + HANDOVER_DELAY);
     }
 
     fn spawn_all(&mut self) {

@@ -145,8 +145,9 @@ impl SubjectGroup<'_> {
         });
     }
 
-    /// Reports the entities that remain after [`Self::remove_equal_pairs`]. They count as changed
-    /// while both sides have some; the others exist on one side only.
+    /// Reports the entities that remain after [`Self::remove_equal_pairs`]. Each written entity is
+    /// paired with any loaded one and reported as changed. An entity without a partner exists on
+    /// one side only.
     fn into_differences(
         mut self,
         subject: &str,
@@ -233,8 +234,8 @@ fn find_difference(
         loaded_fields,
     );
 
-    // Compare the plugin's configuration. It was written for another release if kctl has set some
-    // of its values aside, or if it does not fit the loaded schema.
+    // Compare the plugin's configuration. It was written for another release if it does not fit the
+    // loaded schema, or if kctl has cut it down to fit and kept the original (`whole_config`).
     let is_for_other_release = whole_config::whole_config(written.fields).is_some()
         || schema.is_some_and(|schema| !check(schema, &written_config).is_empty());
     fields.extend(
@@ -243,6 +244,7 @@ fn find_difference(
             .map(|field| format!("config.{field}")),
     );
 
+    // An id counts only if the file states it.
     if written.text("id").is_some() && written.id != loaded.id {
         fields.push("id".to_owned());
     }

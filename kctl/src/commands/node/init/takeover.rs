@@ -1,4 +1,5 @@
-//! The part of `kctl node init` for a Kong that has plugins from `--local`. It takes two steps:
+//! The part of `kctl node init` for a Kong that has plugins from `--local`, the mode in which kctl
+//! works without a cluster. It takes two steps:
 //!
 //! 1. [`LocalPlugins::hand_over`] gives the new agent the same Lua directory, and the *ledger* (the
 //!    state file) of `--local`. So neither kong.conf nor the running Kong changes.
@@ -49,10 +50,15 @@ impl LocalPlugins {
         let state = Ledger::peek(&directory.agent())?;
 
         // Only `--local` itself can finish or roll back a change that it began.
-        let mut plugins = state.spec.iter().flat_map(|spec| &spec.plugins);
-        if let Some((plugin, _)) =
-            plugins.find(|(_, spec)| !spec.operation.is_empty() || state.rollback_due)
-        {
+        let unfinished = state
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.plugins)
+            .find(|(_, spec)| {
+                let has_running_operation = !spec.operation.is_empty();
+                has_running_operation || state.rollback_due
+            });
+        if let Some((plugin, _)) = unfinished {
             let message =
                 format!("a change of {plugin} with --local is not finished; nothing was changed");
             return Err(
@@ -68,9 +74,9 @@ impl LocalPlugins {
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
-        let from = self.directory.agent();
-        let state = self.directory.state();
-        AdapterStateFile::copy(&from, &agent.state_dir)
+        let local_agent = self.directory.agent();
+        let local_state_dir = self.directory.state();
+        AdapterStateFile::copy(&local_agent, &agent.state_dir)
             .map_err(|e| write_error(&agent.state_dir, &e))?;
         ledger.update("ledger.managed", |record| {
             record.take_over(self.state.clone())
@@ -79,7 +85,7 @@ impl LocalPlugins {
         // kctl runs as root, and the directory may belong to another user. `Place` keeps that
         // user's symbolic links from redirecting the rename.
         let backup_name = format!("state.{}", jiff::Timestamp::now().as_second());
-        Place::to_change(&state)
+        Place::to_change(&local_state_dir)
             .and_then(|place| {
                 durable::rename(
                     "takeover",
@@ -87,7 +93,7 @@ impl LocalPlugins {
                     &place.sibling(backup_name).pinned(),
                 )
             })
-            .map_err(|e| write_error(&state, &e))
+            .map_err(|e| write_error(&local_state_dir, &e))
     }
 
     /// Lets the cluster manage those of the plugins that its group does not have.
@@ -134,8 +140,9 @@ impl LocalPlugins {
 
 /// Fails unless every LuaRocks tree in the ledger belongs to the ledger's owner. Otherwise that
 /// user could make the agent install rocks into a tree of root.
-fn check_tree_owners(root: &Path, state: &LedgerState) -> Result<(), Fault> {
-    let Some(ledger_owner) = find_other_owner(root) else {
+fn check_tree_owners(local_dir: &Path, state: &LedgerState) -> Result<(), Fault> {
+    let Some(ledger_owner) = find_other_owner(local_dir) else {
+        // The ledger belongs to root.
         return Ok(());
     };
     for (plugin, release) in &state.proven.listed {

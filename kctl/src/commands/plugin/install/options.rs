@@ -16,8 +16,7 @@ use crate::fail::{CliError, Outcome};
 pub struct InstallOptions {
     /// What the requests of all plugins have in common.
     pub request: InstallRequest,
-    /// By plugin: the value to send without `--set-nginx`. For other plugins, the group keeps its
-    /// earlier choice.
+    /// Whether agents write a plugin's nginx settings, by plugin. `--set-nginx` overrides this.
     pub set_nginx: BTreeMap<String, bool>,
     /// The plugins that may replace modules of Kong without `--allow-shadow`.
     pub allow_shadow: BTreeSet<String>,
@@ -122,10 +121,12 @@ pub fn single_plugin_option(args: &InstallArgs) -> Option<&'static str> {
 /// Returns the requested method, if any, and its place on the nodes: `--tree` or `--path`.
 pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String)> {
     // --tree, --make and --path imply their method.
-    let implied = match (&args.tree, &args.path, args.make) {
-        (Some(_), _, _) | (_, _, true) => Some(InstallMethod::Luarocks),
-        (_, Some(_), _) => Some(InstallMethod::Path),
-        _ => None,
+    let implied = if args.tree.is_some() || args.make {
+        Some(InstallMethod::Luarocks)
+    } else if args.path.is_some() {
+        Some(InstallMethod::Path)
+    } else {
+        None
     };
     let method = args.method.or(implied);
     let name = value_name(method);
@@ -145,6 +146,7 @@ pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String
         .or(args.path.as_ref())
         .cloned()
         .unwrap_or_default();
+    // This only validates the combination.
     Method::parse(&name, &place, args.make).map_err(CliError::Usage)?;
     Ok((method, place))
 }

@@ -105,8 +105,9 @@ impl Machine {
         let code = self.run_agent(&[("KCTL_TEST_FAULT", &format!("{point}:{fault}"))]);
         self.assert_invariants();
 
-        // An agent without an exit code was killed by the fault. A power cut takes Kong down too.
-        if fault == "power" && code.is_none() {
+        // A power cut takes Kong down with the agent.
+        let was_killed = code.is_none();
+        if fault == "power" && was_killed {
             self.power_cycle_kong();
             self.assert_invariants();
         }
@@ -141,15 +142,17 @@ impl Machine {
             staged: staged.into_iter().collect(),
             ..PluginSpec::default()
         };
+        let epoch = 1;
         let spec = NodeSpec {
             plugins: [(PluginName::parse(PLUGIN).unwrap(), plugin)].into(),
-            ..NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, self.generation)
+            ..NodeSpec::empty(NodeId::parse("n1").unwrap(), epoch, self.generation)
         };
         self.dir.write_spec(&spec);
     }
 
     /// Runs an agent. Returns its exit code, or `None` if it was killed.
     fn run_agent(&self, environment: &[(&str, &str)]) -> Option<i32> {
+        // The agent is this test executable again, running only the test `child`.
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args(["--exact", "faults::crash_points::child", "--nocapture"])
@@ -268,7 +271,7 @@ impl Machine {
         }
     }
 
-    /// I11: kong.conf is always either the old or the new version.
+    /// Checks that kong.conf is always either the old or the new version (I11 in ARCHITECTURE.md).
     fn assert_conf_is_complete(&self, conf: &str) {
         assert!(
             self.lists_plugin(conf) || equals_without_lua_path(conf, &self.original_conf),

@@ -1,7 +1,13 @@
 //! The entry point of `kctl node-agent`: dispatches its subcommands, and starts the daemon.
 //!
-//! The daemon has four tasks, which [`run`] connects with channels: the session with the leader,
-//! the agent's main loop, and two workers for Kong's plugin entities.
+//! The daemon has four tasks, which [`run`] connects with channels:
+//!
+//! - The session receives the node's desired state (its *spec*) from the leader, and sends its
+//!   status.
+//! - The main loop saves each spec in the agent's state file (the *ledger*), and makes Kong match
+//!   it.
+//! - The entity worker deletes and restores a plugin's configurations in Kong for a removal.
+//! - The config worker compares and writes the plugin configurations that kctl manages.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -108,6 +114,8 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
     run(config.clone(), ports, shutdown).await?;
     drop(upgrade_watcher.await);
 
+    // If the Kong of an ephemeral node, such as a container, has ended too, tell the leader that
+    // the node is gone.
     if config.ephemeral && goodbye::is_due(&*gateway).await {
         goodbye::say(&config, Ending::Stopped).await;
     }
@@ -158,6 +166,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let first_status = NodeStatus {
         kong,
         shipped,
+        // Unlike older agents, this one can write plugin configurations.
         configures: true,
         ..NodeStatus::default()
     };

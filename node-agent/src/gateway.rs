@@ -69,8 +69,9 @@ pub(crate) const POSTED_CONFIG_NAME: &str =
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct KongObservation {
     pub facts: KongFacts,
+    /// How this version of Kong differs from others, for example in the syntax of kong.conf.
     pub dialect: Dialect,
-    /// What the Kong on the disk ships.
+    /// The Lua libraries that come with the installed Kong.
     pub shipped: Arc<KongLibraries>,
     /// Names in the conf file's directive as the next `prepare` would read them (`bundled`
     /// included); `None` when the file cannot be read or parsed, with the reason in `trouble`.
@@ -89,6 +90,7 @@ pub struct KongObservation {
     /// Names and versions that the running Kong reports (`plugins.available_on_server`); without an
     /// Admin API, the names that its workers were started with. `None` when neither is known.
     pub loaded: Option<BTreeMap<String, Option<String>>>,
+    /// The plugins that have entities, as Kong reports under this name; `None` if unknown.
     pub enabled_in_cluster: Option<BTreeSet<String>>,
     /// Kong has plugin servers, so some of its plugins have no Lua files.
     pub has_plugin_servers: bool,
@@ -99,12 +101,12 @@ pub struct KongObservation {
     pub old_link_dirs: BTreeSet<PathBuf>,
     /// How many complete sets of workers the old ones amount to, rounded up.
     pub old_worker_sets: usize,
-    /// Beside the old workers, the memory limit has no room for the workers of a change and of its
-    /// rollback.
+    /// While the old workers run, Kong's memory limit has no room for two more sets of workers: one
+    /// for a change, and one for its rollback.
     pub lacks_memory: bool,
     /// What keeps the agent from reading or changing this Kong.
     pub trouble: Option<Failure>,
-    /// Its workers cannot use a server of kctl's, although it may listen.
+    /// Kong's workers cannot use a plugin server that kctl manages, although it may listen.
     pub has_unusable_server: bool,
     /// Its workers crash or hang, so its APIs told nothing.
     pub is_unresponsive: bool,
@@ -127,7 +129,7 @@ pub struct Intent {
     pub secrets: SecretFields,
 }
 
-/// How [`Changes::enact`] ended when it did not succeed.
+/// Why [`Changes::enact`] could not make the running Kong load the wanted plugins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EnactError {
     /// The running Kong did not change (no HUP was sent) and the files are as before. Final for
@@ -160,10 +162,10 @@ pub enum EnactError {
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Preflight {
-    /// `kong config parse`, and a scratch boot where that fails.
+    /// Runs `kong config parse`, and starts a temporary Kong only if that fails.
     #[default]
     Parse,
-    /// Always a scratch boot too.
+    /// Always starts a temporary Kong too.
     Boot,
 }
 
@@ -189,13 +191,13 @@ pub struct TrafficSample {
     pub predecessors: BTreeSet<i32>,
     /// Bytes of private memory of the serving workers.
     pub memory: u64,
-    /// Only in the first sample.
+    /// The logs from before the agent's start. Only the first sample has them.
     pub history: Option<LogHistory>,
-    /// Why errors may be missing.
+    /// Why an error log cannot be read, so that `errors` may be incomplete.
     pub unreadable: Option<String>,
     /// Kong restarts for every change.
     pub restarts: bool,
-    /// See [`kctl_shared::traffic::TrafficReport::config_delay_ms`].
+    /// How long workers may still use an entity after it has changed in the database.
     pub config_delay_ms: u64,
 }
 
@@ -218,16 +220,18 @@ pub struct LogHistory {
     pub reloaded_at: Option<Timestamp>,
 }
 
-/// How closely traffic is measured; ordered by effort.
+/// The node's situation, which decides how often its traffic is measured. Later variants cost more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pace {
+    /// The node has no traffic.
     Idle,
+    /// The node has traffic, and no operation runs.
     Busy,
-    /// An operation may compare changed nodes with this one.
+    /// The node has traffic during an operation, which may compare it with that of changed nodes.
     Compared,
     /// The node has just been changed, but has no traffic.
     ChangedIdle,
-    /// The node has just been changed.
+    /// The node has just been changed, and has traffic.
     Changed,
 }
 
@@ -414,9 +418,11 @@ pub trait Configurations: Entities {
     /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure>;
 
-    /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks
-    /// a part of the edit, so the file is loaded even if it stays the same. Returns the entries
+    /// On a node without a database, edits the declarative file and loads it. Returns the entries
     /// that Kong rejects, by id.
+    ///
+    /// Set `differs` if the running Kong lacks a part of the edit. The file is then loaded even if
+    /// its text stays the same.
     async fn declare(
         &self,
         edit: &Edit,

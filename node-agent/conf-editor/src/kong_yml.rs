@@ -106,7 +106,8 @@ impl KongYml {
         }
     }
 
-    /// Our link directory, if one is in the nginx configuration's `lua_package_path`.
+    /// The directory from which Kong loads kctl's plugins, if the nginx configuration's
+    /// `lua_package_path` has one.
     pub fn link_dir(&self, managed_path: &ManagedLuaPath) -> Option<PathBuf> {
         managed_path.link_dir_in(&self.lua_path())
     }
@@ -166,6 +167,7 @@ impl KongYml {
         values
     }
 
+    /// Returns the text with the names of `change` added to and removed from the list of plugins.
     fn with_names(&self, change: &ConfChange) -> Result<String, Failure> {
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(self.text.clone());
@@ -184,10 +186,9 @@ impl KongYml {
         let notation = lines::find(&self.text, self.key.as_str())?;
         // The lines and the YAML parser must agree.
         let names_in_lines: Vec<&str> = notation.names();
-        if names_in_lines != listed
-            || (matches!(notation, ListNotation::Absent { .. })
-                && self.values.contains_key(self.key.as_str()))
-        {
+        let is_key_overlooked = matches!(notation, ListNotation::Absent { .. })
+            && self.values.contains_key(self.key.as_str());
+        if names_in_lines != listed || is_key_overlooked {
             return Err(unsafe_yaml(&format!(
                 "`{}` is written in a way that kctl cannot edit",
                 self.key.as_str()

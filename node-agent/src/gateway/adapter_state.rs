@@ -32,6 +32,8 @@ use super::process::{self, ProcessId, ProcessTree};
 use crate::durable::{Replacement, replace, replace_all};
 use crate::guarded;
 
+/// The time recorded for the configuration that a master already had when the agent found it.
+const BEFORE_ANY_RELOAD: u64 = 0;
 /// Number of reloads that are remembered. Older ones have no workers left in practice.
 const MAX_LOADS: usize = 64;
 /// The name of the write that copies `.kong_env`. Tests inject faults by such *step* names.
@@ -74,7 +76,7 @@ pub struct AdapterState {
 struct Load {
     #[serde(rename = "generation")]
     link_dir: Option<PathBuf>,
-    /// When the HUP was sent, in ticks since boot; 0 for what the master had from the start.
+    /// When the HUP was sent, in clock ticks since boot, or [`BEFORE_ANY_RELOAD`].
     sent: u64,
     /// When the result was proven, in the same unit.
     proven: Option<u64>,
@@ -113,15 +115,14 @@ impl AdapterState {
     }
 
     /// Resets the state if `tree` has another master than the recorded one. Keeps the pending edit
-    /// and the migrations, because files and the database outlive processes. `prepared` is the link
-    /// directory that the new master has started with.
-    fn switch_to_master(&mut self, tree: &ProcessTree, prepared: Option<PathBuf>) {
+    /// and the migrations, because files and the database outlive processes.
+    fn reset_if_new_master(&mut self, tree: &ProcessTree, initial_link_dir: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
             let loads = vec![Load {
-                link_dir: prepared,
-                sent: 0,
-                proven: Some(0),
+                link_dir: initial_link_dir,
+                sent: BEFORE_ANY_RELOAD,
+                proven: Some(BEFORE_ANY_RELOAD),
             }];
             // After a restart by the agent, the new master has the same template.
             let template = if self.restarting {
@@ -152,7 +153,7 @@ impl AdapterState {
         self.loads
             .last()
             .map(|load| load.sent)
-            .filter(|sent| *sent > 0 && self.master == Some(tree.master))
+            .filter(|sent| *sent != BEFORE_ANY_RELOAD && self.master == Some(tree.master))
     }
 
     /// The log of this master's latest reload, or of its start.
@@ -239,7 +240,7 @@ impl AdapterState {
 #[derive(Debug)]
 pub struct AdapterStateFile {
     path: PathBuf,
-    /// The copy of `.kong_env`.
+    /// The path of the agent's copy of `.kong_env`, the settings that `kong prepare` has rendered.
     pub prepared: PathBuf,
     state: Mutex<AdapterState>,
 }
@@ -259,8 +260,8 @@ impl AdapterStateFile {
         }
     }
 
-    /// Gives the record to another agent of the same Kong, which then needs no reload for its first
-    /// proof.
+    /// Copies `kong.json` between the state directories of two agents of the same Kong. The second
+    /// agent then needs no reload for its first proof.
     pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
         match guarded::read(Self::open(from).path) {
             Ok(bytes) => replace("kong.intend", &Self::open(to).path, &bytes),
@@ -306,9 +307,11 @@ impl AdapterStateFile {
             .collect()
     }
 
-    /// Records an edit before it is made. Also copies what the edit and the `prepare` after it
-    /// overwrite: the former text of the file (to the path in `backup`) and the `.kong_env` at
-    /// `prepared`.
+    /// Records an edit of kong.conf before it is made, and saves the two files that will be
+    /// overwritten:
+    ///
+    /// - `backup` is the path for a copy of kong.conf, and its text before the edit.
+    /// - `prepared` is the path of Kong's `.kong_env`.
     pub fn record_intent(
         &self,
         pending: PendingEdit,
@@ -346,7 +349,7 @@ impl AdapterStateFile {
         template: Option<&Path>,
     ) -> Result<(), Failure> {
         self.update("kong.sending", |state| {
-            state.switch_to_master(tree, before);
+            state.reset_if_new_master(tree, before);
             state.loads.push(Load {
                 link_dir,
                 sent: process::ticks_now(),
@@ -400,7 +403,7 @@ impl AdapterStateFile {
         }
 
         self.update("kong.proven", |state| {
-            state.switch_to_master(tree, wanted.link_dir.clone());
+            state.reset_if_new_master(tree, wanted.link_dir.clone());
             state.proof = Some(proof);
             state.restarting = false;
             state.pending = None;

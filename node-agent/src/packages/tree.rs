@@ -7,9 +7,13 @@
 //! partial installs. Modules of a plugin without a claim belong to others, and kctl never changes
 //! them.
 //!
-//! `stage.rs` calls [`RockTree::check`] and [`RockTree::deploy`], and `remove.rs` calls
-//! [`RockTree::undeploy`]. All three lock the tree. Their [`WorkDir`] has the rights of the user
-//! who runs LuaRocks. A release's *extras* are its modules outside `kong/plugins/<plugin>`.
+//! The entry points are [`RockTree::check`], [`RockTree::deploy`] and [`RockTree::undeploy`]. All
+//! three lock the tree. They change files through a [`WorkDir`], which acts as the user who runs
+//! LuaRocks.
+//!
+//! A release's *extras* are its modules outside `kong/plugins/<plugin>`. The tree's *records* are
+//! LuaRocks's own bookkeeping: a directory for each installed version of a rock, and a manifest of
+//! all. A LuaRocks that is killed leaves them inconsistent, so installs and removals repair them.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -50,6 +54,13 @@ struct Claim {
     /// Versions that this one replaces, until they are removed.
     #[serde(default)]
     former: BTreeSet<String>,
+}
+
+impl Claim {
+    /// Whether the claim is for this release, and the agent `owner` is among those that need it.
+    fn covers(&self, digest: &Digest, owner: &Path) -> bool {
+        self.digest == *digest && self.owners.contains(owner)
+    }
 }
 
 /// One plugin in one tree, for one agent.
@@ -114,7 +125,7 @@ impl RockTree<'_> {
     /// Whether kctl installed the release in the tree for this agent.
     pub fn is_ours(&self, digest: &Digest) -> bool {
         self.read_claim()
-            .is_some_and(|claim| claim.digest == *digest && claim.owners.contains(self.owner))
+            .is_some_and(|claim| claim.covers(digest, self.owner))
     }
 
     /// Checks that the plugin can be installed. Changes nothing except creating the tree's own
@@ -152,56 +163,67 @@ impl RockTree<'_> {
         // it.
         let _lock = self.lock(work_dir).await?;
         self.ensure_no_foreign_files(work_dir, package).await?;
-        let claim = self.read_claim();
+        let old_claim = self.read_claim();
         let is_installed = is_cleanly_installed(self.tree, &rock) && self.has_release(&digest);
-        if claim.is_none() && is_installed {
-            // Others installed exactly this release: use it, and leave it in place later.
+        if !is_installed {
+            return self.install(work_dir, package, old_claim, make).await;
+        }
+        if old_claim.is_none() {
+            // Others installed exactly this release. Without a claim, kctl will never remove it.
             return Ok(());
         }
+        // kctl has installed the files already, usually for another agent. Add this one as owner.
+        self.write_claim(work_dir, &self.extend_claim(old_claim, package))
+    }
 
-        // If the claim has this release already, an earlier install was killed halfway.
-        let is_resumed = claim
+    /// Claims the release, lets LuaRocks install it, and verifies the files. The caller holds the
+    /// lock.
+    async fn install(
+        &self,
+        work_dir: &WorkDir,
+        package: &Package,
+        old_claim: Option<Claim>,
+        make: bool,
+    ) -> Result<(), Failure> {
+        let digest = package.digest();
+        let has_earlier_install = old_claim.is_some();
+        let resumes_killed_install = old_claim
             .as_ref()
-            .is_some_and(|claim| claim.digest == digest && claim.owners.contains(self.owner));
-        let claim = self.extend_claim(claim, package);
+            .is_some_and(|claim| claim.covers(&digest, self.owner));
 
         // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would
         // look foreign.
-        self.write_claim(work_dir, &claim)?;
-        if is_installed {
-            return Ok(());
-        }
+        let interim_claim = self.extend_claim(old_claim, package);
+        self.write_claim(work_dir, &interim_claim)?;
 
-        // An earlier install of kctl's may have been killed, and left broken records.
-        if !claim.former.is_empty() {
+        if has_earlier_install {
+            let rock = Rock::of(self.plugin, &package.version);
             self.repair_records(work_dir, &rock).await?;
         }
         self.luarocks
             .install(work_dir, self.tree, package, make)
             .await?;
         self.sync_files(work_dir)?;
-        if is_resumed {
+        if resumes_killed_install {
             self.delete_backups(work_dir, package);
         }
+        self.verify_files(package)?;
+        self.delete_displaced_dirs(work_dir, &interim_claim)?;
 
-        self.finish_install(work_dir, package, claim)
+        // The former releases are gone, so narrow the claim to the new one.
+        let final_claim = Claim {
+            extras: self.extras.iter().cloned().collect(),
+            former: BTreeSet::new(),
+            ..interim_claim
+        };
+        self.write_claim(work_dir, &final_claim)
     }
 
-    /// Verifies the files that LuaRocks has installed, and drops the former releases from `claim`.
-    fn finish_install(
-        &self,
-        work_dir: &WorkDir,
-        package: &Package,
-        mut claim: Claim,
-    ) -> Result<(), Failure> {
+    /// Fails unless the plugin's files in the tree are exactly those of `package`.
+    fn verify_files(&self, package: &Package) -> Result<(), Failure> {
         if self.has_release(&package.digest()) {
-            // The former releases are gone, so narrow the claim to the new one.
-            self.delete_displaced_dirs(work_dir, &claim)?;
-            claim.extras = self.extras.iter().cloned().collect();
-            claim.former = BTreeSet::new();
-            return self.write_claim(work_dir, &claim);
+            return Ok(());
         }
-
         let message = format!(
             "after the install by LuaRocks, the files in {} differ from {} {}; there may be \
              extra files that no rock owns",
@@ -249,8 +271,8 @@ impl RockTree<'_> {
         Ok(())
     }
 
-    /// Deletes the `NAME~` files after a resumed install. LuaRocks has renamed the files that it
-    /// found, and those were parts of the same release.
+    /// Deletes the `NAME~` files after a resumed install. LuaRocks has made these backups of the
+    /// files that the killed install had left.
     fn delete_backups(&self, work_dir: &WorkDir, package: &Package) {
         for file in &package.files {
             let backup = self.dir().join(format!("{}~", file.entry.path));
@@ -372,8 +394,9 @@ impl RockTree<'_> {
         Ok(())
     }
 
-    /// Deletes the directories that LuaRocks moved aside if it was killed while it replaced a
-    /// version.
+    /// Deletes the directories whose names begin with the rock and one of the claim's versions.
+    /// LuaRocks moves a version's modules there while it replaces that version, and leaves them
+    /// behind if it is killed.
     fn delete_displaced_dirs(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
         let prefixes: Vec<String> = versions
@@ -433,7 +456,8 @@ impl RockTree<'_> {
     /// Creates the tree's directories, and checks that LuaRocks's user can write to them.
     fn create_writable_dirs(&self, work_dir: &WorkDir) -> io::Result<()> {
         let rights = &work_dir.rights;
-        // Root may have made directories here, which the tree's user could not change.
+        // If the agent is root but LuaRocks runs as the tree's owner, give that user the
+        // directories that root has made in the tree. A failure shows in the write test below.
         if rights.drops_root() {
             for part in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
                 let _checked_below = Place::to_change(&self.tree.join(part))
@@ -449,7 +473,7 @@ impl RockTree<'_> {
         Ok(())
     }
 
-    fn write_failure(&self, work_dir: &WorkDir, error: &io::Error) -> Failure {
+    fn not_writable_failure(&self, work_dir: &WorkDir, error: &io::Error) -> Failure {
         let mut message = format!(
             "the agent cannot write to the tree {} ({error})",
             self.tree.display()
@@ -467,7 +491,7 @@ impl RockTree<'_> {
     /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn lock(&self, work_dir: &WorkDir) -> Result<LockFile, Failure> {
-        let not_writable = |error| self.write_failure(work_dir, &error);
+        let not_writable = |error| self.not_writable_failure(work_dir, &error);
         self.create_writable_dirs(work_dir).map_err(not_writable)?;
 
         let deadline = Instant::now() + LOCK_TIMEOUT;
@@ -499,12 +523,12 @@ impl RockTree<'_> {
         let claim = self.read_claim();
         let wanted = Rock::of(self.plugin, &package.version);
         // Others have installed exactly this release, which kctl can use as it is.
-        let is_same_release = claim.is_none()
+        let can_use_foreign_rock = claim.is_none()
             && wanted.dir(self.tree).is_dir()
             && self.has_release(&package.digest());
 
         for rock in installed_rocks(self.tree) {
-            if is_same_release && rock == wanted {
+            if can_use_foreign_rock && rock == wanted {
                 continue;
             }
             // A claim covers all versions of the rock, because an interrupted upgrade leaves the
@@ -512,7 +536,7 @@ impl RockTree<'_> {
             let is_in_the_way = if rock.name == wanted.name {
                 claim.is_none()
             } else {
-                self.has_modules(work_dir, &rock).await?
+                self.has_modules_of_plugin(work_dir, &rock).await?
             };
             if is_in_the_way {
                 return Err(
@@ -521,7 +545,7 @@ impl RockTree<'_> {
             }
         }
 
-        if is_same_release {
+        if can_use_foreign_rock {
             return Ok(());
         }
 
@@ -570,7 +594,11 @@ impl RockTree<'_> {
 
     /// Whether another rock has modules of the plugin. Runs LuaRocks only if the rock's list of
     /// files mentions the plugin.
-    async fn has_modules(&self, work_dir: &WorkDir, rock: &Rock) -> Result<bool, Failure> {
+    async fn has_modules_of_plugin(
+        &self,
+        work_dir: &WorkDir,
+        rock: &Rock,
+    ) -> Result<bool, Failure> {
         let manifest =
             guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
         if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {

@@ -65,8 +65,9 @@ impl Server {
             return Ok(false);
         }
 
-        // Run this executable under the keeper's name. The keeper's own file runs only after the
-        // switch to the server's user, because other users may be able to replace it.
+        // The keeper is a copy of kctl's executable that other users may be able to replace, so it
+        // must not run with this process's rights. Run kctl itself under the keeper's name; that
+        // process switches to the server's user before it runs the copy.
         let mut detach = Command::new(OWN_PROGRAM);
         detach
             .arg0(self.keeper())
@@ -188,10 +189,11 @@ impl Server {
         ))
     }
 
-    /// The latest exit, if the server has had more than `count`.
-    pub fn exit_since(&self, count: u64) -> Option<Failure> {
+    /// Describes the latest exit, if the server has exited again since its count of exits was
+    /// `earlier_exits`.
+    pub fn exit_since(&self, earlier_exits: u64) -> Option<Failure> {
         let exits = self.exits();
-        if exits.count > count {
+        if exits.count > earlier_exits {
             Some(self.down_failure(&exits.last))
         } else {
             None

@@ -36,7 +36,10 @@ const TRUSTED_CERTIFICATES: &str = "lua_ssl_trusted_certificate";
 /// Kong's default for `db_update_frequency` and `worker_state_update_frequency`, in seconds.
 const DEFAULT_UPDATE_FREQUENCY: f64 = 5.0;
 
-/// Whether kctl may change the value. All others must stay the same.
+/// A safety margin on the time that a change takes to reach a read replica.
+const REPLICA_MARGIN_MS: u64 = 1000;
+
+/// Whether kctl may change this setting. All others must stay the same over a reload.
 pub(super) fn is_managed_key(key: &str) -> bool {
     ["plugins", "custom_plugins", "lua_package_path"].contains(&key) || servers::is_own_key(key)
 }
@@ -256,7 +259,7 @@ impl KongEnv {
         if self.get("pg_ro_host").is_none() {
             return 0;
         }
-        self.config_delay_ms() + 1000
+        self.config_delay_ms() + REPLICA_MARGIN_MS
     }
 
     /// Milliseconds for which workers may still use an entity that has changed in the database.
@@ -309,8 +312,9 @@ impl KongEnv {
         id.trim().to_owned()
     }
 
-    /// How long a change may take from the database of a control plane to its data planes. Other
-    /// control planes poll the database, and each waits as long again after a push.
+    /// How long a change may take from the database of a control plane to its data planes.
+    /// `db_update_frequency` counts twice: a control plane polls the database at that interval, and
+    /// also pauses that long between two pushes.
     pub fn push_time(&self) -> Duration {
         let seconds = 2.0 * self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
             + self.seconds("db_update_propagation", 0.0);
@@ -345,8 +349,9 @@ impl KongEnv {
         paths
     }
 
-    /// Keys whose value differs in `other`, which was rendered into `others_prefix`, except those
-    /// that kctl may change.
+    /// Lists the keys whose values differ between this configuration, rendered into `prefix`, and
+    /// `other`, rendered into `others_prefix`. Ignores the keys that kctl may change, and paths
+    /// that differ only in the prefix.
     pub fn differences(
         &self,
         prefix: &Path,
@@ -475,8 +480,9 @@ pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
     Some(line.trim().trim_matches('\'').to_owned())
 }
 
-/// Entries that `LUA_PATH` of the command that rendered `prefix` added to `lua_path`, the path of
-/// its settings. Kong's own executable may be a script that sets it.
+/// Returns the entries that nginx's Lua path has beyond `lua_path`, the path in Kong's settings.
+/// They come from the variable `LUA_PATH` of the command that prepared `prefix`. Kong's own
+/// executable may be a script that sets it.
 pub fn extra_lua_path_entries(prefix: &Path, lua_path: &str) -> Vec<String> {
     let rendered = rendered_lua_path(prefix).unwrap_or_default();
     let tail = rendered.strip_prefix(lua_path).unwrap_or_default();

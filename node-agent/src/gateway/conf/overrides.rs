@@ -1,5 +1,6 @@
 //! Checks that the settings which kctl edits in kong.conf are the ones that the running Kong has.
 //!
+//! The running settings are read from the *prepared* configuration, the output of `kong prepare`.
 //! If they differ, the age of the file tells why. A kong.conf that is newer than the prepared
 //! configuration has an edit that Kong never loaded. Otherwise a `KONG_*` variable overrides the
 //! file, and would override kctl's edit too.
@@ -17,8 +18,8 @@ use super::kong_env::KongEnv;
 use crate::gateway::WantedPlugins;
 
 /// Returns an error when `plugins` or `lua_package_path` of the running Kong do not come from
-/// kong.conf. An edit would then have no effect, or a wrong one. `managed_names` are the names that
-/// may differ.
+/// kong.conf. An edit would then have no effect, or a wrong one. Ignores the plugins in
+/// `managed_names`, which kctl itself adds or removes.
 ///
 /// # Errors
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
@@ -45,7 +46,9 @@ pub fn check_directives(
     }
 
     // A newer file may list more plugins, because the next reload loads them.
-    if !only_running.is_empty() || (!only_in_file.is_empty() && !is_file_newer) {
+    let ignores_listed_plugins = !only_in_file.is_empty() && !is_file_newer;
+    let runs_unlisted_plugins = !only_running.is_empty();
+    if runs_unlisted_plugins || ignores_listed_plugins {
         let (what, list) = if only_running.is_empty() {
             ("lacks", only_in_file.join(", "))
         } else {
@@ -119,7 +122,8 @@ pub fn check_servers(
     ))
 }
 
-/// Finds a server of the user that `conf` has, and that `other` neither has nor has replaced.
+/// Finds a plugin server of the user that is in `conf` but not in `other`. A server does not count
+/// if one of kctl's own has taken its place in `other`.
 fn find_extra_server(conf: &KongConf, other: &KongConf) -> Option<String> {
     let mut accounted_for = BTreeSet::from_iter(other.servers());
     accounted_for.extend(other.replaced_servers().into_values());
@@ -128,9 +132,10 @@ fn find_extra_server(conf: &KongConf, other: &KongConf) -> Option<String> {
         .find(|server| !servers::is_own(server) && !accounted_for.contains(server))
 }
 
-/// Returns an error when the running Kong has other nginx directives under a key that kctl adds to,
-/// and they come neither from kong.conf nor from kctl. They come from Kong's start environment. A
-/// line of kctl in the file would have no effect there, or would remove them here.
+/// Returns an error when kctl is about to add to an `nginx_…` key, but the running Kong has a
+/// directive under that key which comes neither from kong.conf nor from kctl. If a variable sets
+/// the key, it would override kctl's line at the next start, while a reload by kctl would drop the
+/// variable's directives.
 ///
 /// Checks only directives that may be repeated. For others, the running value may be Kong's own
 /// default.

@@ -25,7 +25,7 @@ use crate::gateway::logs::error_log;
 use crate::gateway::process;
 use crate::servers::Server;
 
-/// An exit counts for so many milliseconds.
+/// How long after its exit a server is still reported as failing.
 pub const RECENT_MS: u64 = 60_000;
 /// Kong starts a server with its new workers. The server gets this time to listen.
 const START_TIME: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ pub struct PluginServer {
     pub socket: PathBuf,
     /// `None` if something other than Kong starts it.
     pub start: Option<String>,
-    /// Prints the names and schemas of its plugins.
+    /// The command that prints the names and schemas of its plugins.
     pub query: Option<String>,
 }
 
@@ -180,31 +180,14 @@ pub async fn find_outages(
         let managed_server = server.managed_server();
         let PluginServer { name, socket, .. } = server;
         let is_dead = is_dead(&directory.join(&socket)).await;
-        let problem = match (&managed_server, exits.get(&name)) {
-            (Some(managed_server), _) if is_dead => {
-                let exits = managed_server.exits();
-                let has_exited_recently = Timestamp::now().since(exits.at) < RECENT_MS;
-                let cause = if has_exited_recently {
-                    exits.last
-                } else {
-                    "does not listen".to_owned()
-                };
-                format!(
-                    "{cause}; its output is in {}",
-                    managed_server.log().display()
-                )
-            }
-            // The exits of kctl's servers are reported with the errors of their release.
-            (Some(_), _) => continue,
-            (None, Some(cause)) if is_dead => {
-                format!(
-                    "exited ({cause}), and nothing listens on {}",
-                    socket.display()
-                )
-            }
-            (None, Some(cause)) => format!("exited ({cause}) in the last minute"),
-            (None, None) if is_dead => format!("does not listen on {}", socket.display()),
-            (None, None) => continue,
+        let problem = match &managed_server {
+            Some(managed_server) if is_dead => Some(describe_dead_managed_server(managed_server)),
+            // Earlier exits of kctl's servers are reported with the errors of their release.
+            Some(_) => None,
+            None => describe_users_server(&socket, is_dead, exits.get(&name).map(String::as_str)),
+        };
+        let Some(problem) = problem else {
+            continue;
         };
         let message = format!(
             "the plugin server `{name}` {problem}; {}",
@@ -217,6 +200,34 @@ pub async fn find_outages(
         });
     }
     outages
+}
+
+fn describe_dead_managed_server(server: &Server) -> String {
+    let exits = server.exits();
+    let has_exited_recently = Timestamp::now().since(exits.at) < RECENT_MS;
+    let cause = if has_exited_recently {
+        exits.last
+    } else {
+        "does not listen".to_owned()
+    };
+    format!("{cause}; its output is in {}", server.log().display())
+}
+
+/// Says what is wrong with a server that kctl does not manage; `None` if it works.
+fn describe_users_server(
+    socket: &Path,
+    is_dead: bool,
+    recent_exit: Option<&str>,
+) -> Option<String> {
+    let socket = socket.display();
+    match recent_exit {
+        Some(cause) if is_dead => {
+            Some(format!("exited ({cause}), and nothing listens on {socket}"))
+        }
+        Some(cause) => Some(format!("exited ({cause}) in the last minute")),
+        None if is_dead => Some(format!("does not listen on {socket}")),
+        None => None,
+    }
 }
 
 /// How each server last exited, by its name, as the serving workers have logged it.

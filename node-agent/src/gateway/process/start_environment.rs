@@ -54,7 +54,8 @@ fn master_variables(tree: &ProcessTree) -> impl Iterator<Item = (String, String)
 /// `KONG_…` variables of this process, of the master's parent and of its systemd unit.
 pub fn of(tree: Option<&ProcessTree>) -> Variables {
     let mut variables = own();
-    // `kctl node-agent run` makes Kong's variables from the agent's kong.conf at every start.
+    // If the agent has started Kong (`kctl node-agent run`), the master's variables were made from
+    // kong.conf, so they override nothing.
     if !supervised::is_supervised()
         && let Some(tree) = tree
     {
@@ -85,8 +86,11 @@ fn passed_to_workers(main_env: &str) -> impl Iterator<Item = &str> {
     entries.filter(|entry| !entry.is_empty() && !entry.contains('='))
 }
 
-/// Variables that Kong needs at its start besides its settings. Kong's user can write `main_env`,
-/// so if the agent is root and Kong is not, the values never come from the agent's environment.
+/// The variables that Kong needs at its start besides its settings. `main_env` is the value of the
+/// setting `nginx_main_env`, which names some of them.
+///
+/// If the agent is root and Kong is not, the values come from Kong's own environment. Kong's user
+/// can edit that setting, and could otherwise use it to read root's variables.
 pub fn restart_variables(main_env: &str, identity: &Identity) -> Variables {
     let worker_variables: Vec<&str> = passed_to_workers(main_env).collect();
     let needed = |key: &str| worker_variables.contains(&key) || READ_BY_KONG.contains(&key);

@@ -30,8 +30,8 @@ const INHERITED_KEYS: &str = "\
     opentelemetry_tracing_sampling_rate tls_certificate_verify schema_alias_conflict_mode \
     enforce_route_path_pattern";
 
-/// Prefixes of inherited keys. A key for which [`names_external_resource`] holds is still left out,
-/// because a later Kong may add one.
+/// Prefixes of inherited keys. A later Kong may add a key such as `lua_debugger_listen`, so keys
+/// for which [`names_external_resource`] holds are still left out.
 const INHERITED_PREFIXES: &str = "\
     lua_ untrusted_lua vaults dns_ resolver_ ssl_ client_ssl_ admin_ssl_ status_ssl_ headers \
     real_ip_ error_template_ upstream_keepalive db_cache_ db_update_ worker_ router_ route_ \
@@ -108,11 +108,11 @@ impl ScratchConfig {
         self.environment.insert(variable(key), value.into());
     }
 
-    /// Lets Kong learn the plugins of `servers` by running their queries in `directory`, without
-    /// starting a server.
+    /// Lets Kong learn the plugins of `servers` without starting a server. Kong learns them from
+    /// each server's *query* command, which runs in `directory`.
     ///
-    /// Kong rejects an empty start command, and without one it runs the program that has the
-    /// server's name. So the servers get other names.
+    /// The servers get no start command. Kong would then run the program that has the server's
+    /// name, and it rejects an empty command. So they also get names that no program has.
     pub fn add_query_only_servers(&mut self, servers: &[PluginServer], directory: &Path) {
         let directory = directory.to_str().filter(|path| *path != "/");
         let cd_command = directory
@@ -154,8 +154,9 @@ pub fn key_of(variable: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken
-/// from what it has rendered.
+/// Whether a variable of the running Kong's environment is passed on for plugins to read. That
+/// includes the licence. Kong's other settings are not, because the agent takes those from the
+/// configuration that Kong has rendered.
 pub fn is_for_plugins(name: &str) -> bool {
     let is_setting = key_of(name).is_some_and(|key| {
         (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_")

@@ -1,6 +1,9 @@
 //! Checks what a removal waits for besides its own deletions: a declarative configuration that
 //! still has the plugin, and data planes that have not loaded the deletions yet.
 //!
+//! An *entity* is a configuration of the plugin in Kong. In hybrid mode, Kong pushes the entities
+//! to its data planes; one that still runs an older configuration is *late*.
+//!
 //! To *detach* a plugin means to delete its entities. Kong cannot load a configuration with a
 //! plugin that is not enabled, so no node may drop the plugin before that. The caller repeats its
 //! *scan* for the plugin's entities until these checks pass.
@@ -85,8 +88,9 @@ impl Kong {
     ) -> Result<Option<DeclarativePlugins>, Failure> {
         if let Some(file) = self.declarative_file_path(prepared) {
             if let Ok(place) = Place::resolve(&file) {
-                // Record where the file's links lead. Ignore a refusal here: the file is only read,
-                // and with the rights of Kong's user. An edit repeats this check.
+                // Remember where the path's symbolic links lead, so that a later edit notices if
+                // they were redirected. A redirection is harmless here: the file is only read, with
+                // the rights of Kong's user.
                 let _recorded = self.targets.accept(&file, &place);
             }
             return DeclarativePlugins::read(&file, &self.identity().rights).map(Some);
@@ -113,6 +117,8 @@ impl Kong {
         plugin: &PluginName,
         entities: &[Entity],
     ) -> Failure {
+        // If Kong's ingress controller posts the configuration, name the Kubernetes objects to
+        // change.
         if let Some(advice) = ingress::Objects::of(entities).advice()
             && self.is_posted(prepared)
         {
@@ -144,9 +150,13 @@ impl Kong {
         Failure::new(Code::DECLARED_IN_FILE, message)
     }
 
-    /// The data planes that may still run a configuration with the plugin, and so must not drop it
-    /// yet. `entities` are those of the latest scan. `push_time` is how long a write takes to reach
-    /// a data plane.
+    /// Takes the `entities` of the latest scan, and does one of two things:
+    ///
+    /// - Before the deletion, it records what each data plane runs, and returns none of them.
+    /// - After the deletion, it returns the late data planes, which must not drop the plugin yet.
+    ///
+    /// It fails with `DATA_PLANE_BEHIND` while a write may still be on its way to them, which takes
+    /// up to `push_time`.
     pub(super) async fn find_planes_with_plugin(
         &self,
         plugin: &PluginName,

@@ -56,10 +56,9 @@ pub(crate) struct Readings {
     /// The requests, responses and waiting time since the last sample.
     counts: Counts,
     least_in_flight: Option<u64>,
-    /// When the latest reading began.
-    asked_at: Option<Instant>,
+    reading_began_at: Option<Instant>,
     /// While a reading is in progress: the start of the wait that no sample has counted yet.
-    waiting_since: Option<Instant>,
+    uncounted_wait_since: Option<Instant>,
 
     /// The master and its configured number of workers. Other ones invalidate the figures below.
     master_and_size: Option<(ProcessId, Option<usize>)>,
@@ -81,6 +80,7 @@ pub(crate) struct Readings {
 struct Scrape {
     started_at: Instant,
     duration: Duration,
+    /// Kong's totals of responses; `None` if the request failed or found none.
     counters: Option<Counts>,
 }
 
@@ -123,15 +123,19 @@ impl Readings {
         sample.is_counted |= self.reported_total.is_some();
     }
 
+    /// Readings are spaced out only on a node without traffic whose access log would show new
+    /// requests.
     fn is_reading_due(&self, pace: Pace) -> bool {
         pace != Pace::Idle
             || !self.has_access_log
-            || self.asked_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
+            || self
+                .reading_began_at
+                .is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
     }
 
     fn begin_reading(&mut self) {
-        self.asked_at = Some(Instant::now());
-        self.waiting_since = self.asked_at;
+        self.reading_began_at = Some(Instant::now());
+        self.uncounted_wait_since = self.reading_began_at;
     }
 
     /// Records the result of the reading in progress; `None` if Kong did not answer.
@@ -142,10 +146,9 @@ impl Readings {
             NOTABLE_WAIT
         };
         self.count_wait(threshold);
-        self.waiting_since = None;
+        self.uncounted_wait_since = None;
 
         if let Some(gauges) = gauges {
-            self.update_idle_level(gauges.connections_writing);
             self.count_in_flight(gauges.connections_writing);
             self.count_requests(gauges.total_requests);
         }
@@ -155,36 +158,37 @@ impl Readings {
     /// lasted for `threshold`. Repeated calls add only the time since the previous one. Also
     /// records a stall.
     fn count_wait(&mut self, threshold: Duration) {
-        let (Some(asked_at), Some(waiting_since)) = (self.asked_at, self.waiting_since) else {
+        let (Some(reading_began_at), Some(uncounted_wait_since)) =
+            (self.reading_began_at, self.uncounted_wait_since)
+        else {
             return;
         };
-        if asked_at.elapsed() >= threshold {
-            self.waiting_since = Some(Instant::now());
+        if reading_began_at.elapsed() >= threshold {
+            self.uncounted_wait_since = Some(Instant::now());
             self.counts.waited_ms +=
-                u64::try_from(waiting_since.elapsed().as_millis()).unwrap_or(0);
+                u64::try_from(uncounted_wait_since.elapsed().as_millis()).unwrap_or(0);
         }
-        if asked_at.elapsed() >= STALL_THRESHOLD {
+        if reading_began_at.elapsed() >= STALL_THRESHOLD {
             self.stalled_at = Some(Instant::now());
         }
     }
 
-    /// Lowers the idle level to `connections`, nginx's number of requests in flight.
-    fn update_idle_level(&mut self, connections: u64) {
+    /// Records how many of `connections`, nginx's requests in flight, are from clients. Lowers the
+    /// idle level first, if this is the lowest reading so far.
+    fn count_in_flight(&mut self, connections: u64) {
         if self.idle_level.is_none() || self.old_workers < self.old_workers_in_idle_level {
             self.old_workers_in_idle_level = self.old_workers;
         }
-        if self
-            .workers_changed_at
-            .is_none_or(|at| at.elapsed() >= SETTLING_TIME)
-        {
-            keep_minimum(&mut self.idle_level, connections);
-        }
-    }
-
-    /// Records how many of the `connections` are requests of clients.
-    fn count_in_flight(&mut self, connections: u64) {
         // Workers that a reload has left since the idle level was measured add one request each.
         let extra_old_workers = self.old_workers - self.old_workers_in_idle_level;
+
+        let have_workers_settled = self
+            .workers_changed_at
+            .is_none_or(|at| at.elapsed() >= SETTLING_TIME);
+        if have_workers_settled {
+            keep_minimum(&mut self.idle_level, connections);
+        }
+
         let in_flight = match self.idle_level {
             Some(idle_level) => connections.saturating_sub(idle_level + extra_old_workers),
             None => 0,
@@ -222,7 +226,9 @@ impl Readings {
         let Some(last) = self.last_scrape else {
             return true;
         };
-        let interval = if pace >= Pace::Compared && last.counters.is_some() {
+        // From this pace on, the node was just changed or is compared with nodes that were.
+        let is_during_change = pace >= Pace::Compared;
+        let interval = if is_during_change && last.counters.is_some() {
             METRICS_INTERVAL_IN_CHANGE
         } else {
             METRICS_INTERVAL

@@ -1,7 +1,11 @@
-//! Builds the settings of a scratch Kong: those that it inherits from the node, and its own.
+//! Builds the settings of a *scratch Kong*, a temporary second Kong that tests a list of plugins
+//! before the node's own Kong gets it. That test (the *preflight*) has two checks:
 //!
-//! The node's settings are its kong.conf, overridden by `KONG_*` variables. `inheritance.rs`
-//! selects the safe ones. The parse check and the boot check then each add their own listeners.
+//! - The *parse check* runs `kong config parse`, which starts no nginx: [`Settings::for_parse`].
+//! - The *boot check* really starts the scratch Kong: [`Settings::for_boot`].
+//!
+//! Both begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
+//! They inherit only those that cannot disturb the running Kong, and add their own listeners.
 
 use std::path::Path;
 
@@ -53,16 +57,19 @@ const PROCESS_SETTINGS: [(&str, &str); 9] = [
 /// What both checks need to know about the node's settings.
 #[derive(Debug)]
 pub(super) struct Settings {
+    /// The part of the node's settings that is safe for a scratch Kong.
     inherited: ScratchConfig,
     datastore: Datastore,
     pub has_stream_listener: bool,
     /// The value of nginx's directive `user`, if a setting has one.
     pub workers_user: Option<String>,
-    /// Some `nginx_…` settings must be isolated, as a template is.
+    /// Some `nginx_…` setting names a port, file or peer of the running Kong, which the boot check
+    /// must keep the scratch Kong away from.
     pub nginx_needs_isolation: bool,
-    /// The variables of the node's Kong could not be read.
-    lacks_kongs_variables: bool,
-    /// The plugins that have Lua files, if the node has plugin servers for others.
+    /// Plugins get the agent's variables, because those of the node's Kong could not be read.
+    uses_agents_environment: bool,
+    /// The listed plugins that are written in Lua. `None` if the node has no *plugin servers*, the
+    /// programs beside Kong that run plugins in other languages.
     lua_plugins: Option<Vec<String>>,
 }
 
@@ -87,6 +94,7 @@ impl Settings {
         }
         let setting = |key: &str| node_settings.get(key).map_or("", String::as_str);
 
+        // Old versions of Kong cannot start without a database.
         let needs_database = dialect.preflight_support == PreflightSupport::BootOnDatabase;
         let datastore = if needs_database {
             Datastore::NodeDatabase
@@ -94,7 +102,8 @@ impl Settings {
             Datastore::DbLess
         };
 
-        // The scratch Kong must learn the plugins of the node's servers, but must start none.
+        // The scratch Kong must learn which plugins the node's plugin servers have, but must start
+        // none of them. So it gets only the commands that print their schemas.
         let servers =
             plugin_servers::configured(|key| node_settings.get(key).cloned(), dialect.version);
         let servers = Vec::from_iter(servers.into_iter().map(PluginServer::with_passive_query));
@@ -126,7 +135,7 @@ impl Settings {
                 .get("nginx_main_user")
                 .or(node_settings.get("nginx_user"))
                 .cloned(),
-            lacks_kongs_variables: lacks_kongs_variables(&runner.cli.identity),
+            uses_agents_environment: uses_agents_environment(&runner.cli.identity),
             lua_plugins,
         })
     }
@@ -134,12 +143,12 @@ impl Settings {
     /// Adds the hint that a plugin's own error may come from a variable that only the node's Kong
     /// has.
     pub fn add_environment_hint(&self, failure: Failure) -> Failure {
-        if !self.lacks_kongs_variables
-            || !matches!(
-                failure.code,
-                Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED
-            )
-        {
+        let may_come_from_plugin = matches!(
+            failure.code,
+            Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED
+        );
+        let needs_hint = self.uses_agents_environment && may_come_from_plugin;
+        if !needs_hint {
             return failure;
         }
         let message = format!(
@@ -162,8 +171,8 @@ impl Settings {
         settings
     }
 
-    /// As [`Self::for_parse`], with a list of only the Lua plugins; `None` on a node without plugin
-    /// servers.
+    /// As [`Self::for_parse`], but lists only the Lua plugins, because `kong config parse` of Kong
+    /// 3.9 fails on all others. Returns `None` on a node without plugin servers.
     pub fn without_external_plugins(&self) -> Option<ScratchConfig> {
         let mut settings = self.for_parse();
         settings.set("plugins", self.lua_plugins.as_ref()?.join(","));
@@ -195,30 +204,32 @@ impl Settings {
     }
 }
 
-/// All variables of the node's Kong, with absolute Lua paths.
+/// Collects the variables of the node's Kong. Makes the Lua paths absolute, so that they do not
+/// depend on the directory in which the scratch Kong runs.
 fn collect_variables(runner: &PreflightRunner<'_>, conf: &[u8]) -> Environment {
     let mut variables = runner.cli.variables.clone();
-    variables.extend(plugins_variables(&runner.cli.identity));
+    // If the agent has started Kong, all of Kong's commands have the plugins' variables already.
+    let agent_started_kong = supervised::is_supervised();
+    if !agent_started_kong {
+        let mut for_plugins = runner.cli.identity.likely_variables();
+        for_plugins.retain(|name, _| inheritance::is_for_plugins(name));
+        variables.extend(for_plugins);
+    }
     variables.extend(runner.environment.clone());
     resolve::with_absolute_lua_path(&variables, conf, runner.dialect.grammar, runner.working_dir)
 }
 
-/// Whether the agent's variables stand in for those of Kong, which it cannot read.
-fn lacks_kongs_variables(identity: &Identity) -> bool {
-    identity.source != Source::Master
-        && !identity.rights.drops_root()
-        && !supervised::is_supervised()
-}
-
-/// The variables that plugins have in the node's Kong. If the agent has started Kong itself, every
-/// command has them already.
-fn plugins_variables(identity: &Identity) -> Environment {
-    if supervised::is_supervised() {
-        return Environment::new();
+/// Whether the agent's variables stand in for those of Kong. `identity` is what the agent knows of
+/// the user and the variables of Kong's master process.
+fn uses_agents_environment(identity: &Identity) -> bool {
+    let was_read_from_master = identity.source == Source::Master;
+    let agent_started_kong = supervised::is_supervised();
+    if was_read_from_master || agent_started_kong {
+        // Kong's real variables are known.
+        return false;
     }
-    let mut variables = identity.likely_variables();
-    variables.retain(|name, _| inheritance::is_for_plugins(name));
-    variables
+    // An agent that runs as root never reveals its variables to a Kong of another user.
+    !identity.rights.drops_root()
 }
 
 /// The names in the list `plugins` that come with Kong or have a handler on the Lua path.

@@ -40,7 +40,8 @@ impl Kong {
         let has_proof = state.covers(wanted, &tree);
         if has_proof {
             // The age of proven workers does not matter, but their set must be complete.
-            check_worker_set(&tree, prepared.worker_processes().unwrap_or(1), |_| true)?;
+            let expected_workers = prepared.worker_processes().unwrap_or(1);
+            check_worker_set(&tree, expected_workers, |_| true)?;
         } else {
             check_workers_loaded(&prepared, &tree)?;
             self.check_files_unchanged_since_load(wanted, &prepared, &tree, &state)?;
@@ -50,8 +51,8 @@ impl Kong {
             }
         }
 
-        // Without its database, Kong cannot list its loaded plugins. Workers with a proof still run
-        // the same plugins, so checking their files is enough.
+        // If a known outage of the database still lasts, Kong cannot list its loaded plugins.
+        // Workers with a proof still run the same plugins, so checking their files is enough.
         if let Some(outage) = self.confirm_outage().await {
             return if has_proof {
                 self.check_files(wanted, &prepared, &tree)
@@ -112,12 +113,14 @@ impl Kong {
         for (plugin, release) in &wanted.listed {
             let is_stale = match state.loaded_release(plugin, wanted.link_dir.as_deref(), tree) {
                 Some(loaded) => loaded != release.digest,
-                // Without a proof, only the time of the files can tell.
+                // There is no proof, and this install method puts every release into the same
+                // directory. Only the time of the files can tell.
                 None if release.method.has_shared_directory() => {
                     resolve::plugin_changed_at(&path, self.prefix(), plugin).is_some_and(|at| {
                         process::ticks_of(at) > oldest_start.saturating_add(ROUNDING_TICKS)
                     })
                 }
+                // Each release has its own directory, so no other one can have been there.
                 None => false,
             };
             if is_stale {
@@ -202,7 +205,8 @@ fn check_nginx_lines(wanted: &WantedPlugins, conf: &NodeConf) -> Result<(), Fail
     let settings = conf.nginx();
 
     let missing = wanted_settings.difference(&settings).next();
-    let leftover = (&settings - &conf.users_nginx())
+    let written_by_kctl = &settings - &conf.users_nginx();
+    let leftover = written_by_kctl
         .into_iter()
         .find(|setting| managed_keys.contains(&setting.key) && !wanted_settings.contains(setting));
     if let Some(setting) = missing.or(leftover.as_ref()) {

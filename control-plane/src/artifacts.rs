@@ -113,8 +113,8 @@ impl Artifacts {
             .collect()
     }
 
-    /// Returns what each member has stored, including this member. Omits members that do not
-    /// answer.
+    /// Collects each member's report about itself, including this member's. Omits members that do
+    /// not answer.
     pub async fn holdings(&self) -> HoldingsByMember {
         let members = &self.consensus.members();
         let mut answers = self.ask_peers(CountMissing::Yes).await;

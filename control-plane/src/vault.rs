@@ -3,9 +3,14 @@
 //! Sealed plugin configurations are stored beside the artifacts, on a majority of members. Short
 //! secrets, such as the key of the certificate authority, go into the replicated state.
 //!
+//! Data is sealed under a *context*, a label for its purpose, and opens only with the same one.
+//!
 //! The key comes from the members' `sealing_key_file`. Without that file, the cluster creates
 //! (*mints*) a key and keeps it in its state. A rotation re-encrypts no data: the former keys are
 //! sealed with the new one and kept in the state.
+//!
+//! In the state, `sealing_key` is the minted key. `sealing` is the result of the last rotation: the
+//! id of the current key, and the sealed former keys.
 
 pub mod keys;
 
@@ -69,7 +74,7 @@ impl Vault {
     /// Checks that this member has the key of at least one sealed file, if there are any. While the
     /// state names no key, only these files show which key the members have used.
     async fn check_key_of_stored_files(&self) -> Result<(), Fault> {
-        let mut result = Ok(());
+        let mut last_error = None;
         for digest in self.consensus.with_state(ClusterState::sealed_artifacts) {
             let Ok(bytes) = self.artifacts.get_sealed(&digest).await else {
                 continue;
@@ -77,12 +82,12 @@ impl Vault {
             let Some(id) = sealed_with(&bytes) else {
                 continue;
             };
-            result = self.find_key(&id).map(drop);
-            if result.is_ok() {
-                break;
+            match self.find_key(&id) {
+                Ok(_) => return Ok(()),
+                Err(fault) => last_error = Some(fault),
             }
         }
-        result
+        last_error.map_or(Ok(()), Err)
     }
 
     /// Checks that a new member with the keys `key_ids` could open the cluster's secrets.

@@ -227,10 +227,13 @@ pub fn apply_by(
         } => sealing::change(state, sealing, replaces.as_deref(), minted),
     }?;
 
+    // Ephemeral nodes come and go. If the current step of an install has lost all its nodes, give
+    // it others.
     churn::refill_empty_steps(state, at);
 
     // Only an accepted command moves the clock and leaves audit records.
     state.clock = at.proposed_at;
+    // The very first command also writes the audit record of the cluster's founding.
     members::record_founding(state, at);
     for draft in drafts {
         state.audit.append(at, who, draft);

@@ -112,7 +112,7 @@ impl Authorizer {
         if !self.requires_credentials() {
             mark_authenticated(peer);
             let privilege = match certificate {
-                Some(CertificateStatus::Valid(shown)) => Privilege::Machine(shown),
+                Some(CertificateStatus::Valid(verified)) => Privilege::Machine(verified),
                 _ => Privilege::All,
             };
             let name = claimed_name(headers);
@@ -235,7 +235,7 @@ impl Authorizer {
         rule: &AccessRule,
         certificate: CertificateStatus,
     ) -> Result<Caller, Fault> {
-        let shown = match certificate {
+        let verified = match certificate {
             // A node that was off for a while may still renew its expired certificate.
             CertificateStatus::Expired { shown, at, .. }
                 if rule.endpoint == RENEW_METHOD
@@ -251,11 +251,11 @@ impl Authorizer {
             && !BOOT_METHODS.contains(&rule.endpoint);
         if must_check_revocation {
             self.consensus
-                .with_state(|state| check_holder(state, &shown.holder))?;
+                .with_state(|state| check_holder(state, &verified.holder))?;
         }
         Ok(Caller {
-            name: shown.holder.subject.to_string(),
-            privilege: Privilege::Machine(shown),
+            name: verified.holder.subject.to_string(),
+            privilege: Privilege::Machine(verified),
         })
     }
 
@@ -335,6 +335,7 @@ fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
         }
         Privilege::Machine(_) if caller.node().is_some() => rule.nodes,
         Privilege::Machine(_) => rule.members,
+        // No token or certificate yields these, so they do not occur here.
         Privilege::All | Privilege::Anonymous => false,
     };
     if is_allowed || rule.open {

@@ -63,6 +63,7 @@ pub(super) fn install_revision(
     let plugin_record = state.plugin(&change.group, &change.plugin);
     let previous = plugin_record.and_then(Plugin::installed);
     let architectures = executables::architectures_of(state, &digest, request);
+    // Only a release in Go has executables, and so architectures.
     let is_lua = architectures.is_empty();
     // Only `store` places a release in Go, so such a release inherits no method.
     let inherit_from = if is_lua { previous } else { None };
@@ -103,6 +104,7 @@ pub(super) fn install_revision(
     operation.allow_downgrade = request.allow_downgrade;
     operation.force_config = request.force_config;
     operation.undo_to = undo_to;
+    // Classify the install, for example as a fix, which decides the limits that apply to it.
     purpose::assign(
         sources,
         &mut operation,

@@ -1,7 +1,7 @@
 //! The gRPC service for plugin configurations.
 //!
 //! The configurations that kctl manages in a group form a *set*. Each change stores a new set,
-//! sealed in the vault, and commits a numbered *revision* that refers to it.
+//! encrypted, and commits a numbered *revision* that refers to it.
 //!
 //! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
 //! revision. [`undo`] builds the request that restores an earlier revision.
@@ -96,13 +96,15 @@ impl ConfigService for Api {
         let compared = self
             .compare_with_kong(group, exchange::Request::default(), listing)
             .await?;
+        // kctl leaves a plugin's configurations alone during its first install, and from its
+        // removal on.
         let suspended = self.suspended_plugins(&compared.group, &compared.stored);
-        let changed = &compared.stored.changed;
+        let pending_ids = &compared.stored.changed;
         let configs = compared
             .answer
             .listed
             .into_iter()
-            .map(|listed| config_view(listed, &suspended, changed))
+            .map(|listed| config_view(listed, &suspended, pending_ids))
             .collect();
         Ok(Response::new(v1::ListConfigsResponse { configs }))
     }
@@ -154,7 +156,7 @@ fn history_view(
     let is_applied = configs
         .newest()
         .is_some_and(|revision| revision.applied.is_some());
-    let drift = if is_applied {
+    let comparison = if is_applied {
         applier_report(state, fleet, configs)
     } else {
         None
@@ -162,10 +164,13 @@ fn history_view(
     Ok(v1::ConfigHistoryResponse {
         revisions,
         dropped: views::dropped_values(sources, group),
-        drift: drift.map(|drift| drift.first.clone()).unwrap_or_default(),
+        // `drift` lists the first few differences, and `drifted` counts all.
+        drift: comparison
+            .map(|report| report.first.clone())
+            .unwrap_or_default(),
         // Configurations that Kong rejected differ too, but they are not drift.
-        drifted: drift.map_or(0, |drift| {
-            drift.differing.saturating_sub(drift.refused.len() as u32)
+        drifted: comparison.map_or(0, |report| {
+            report.differing.saturating_sub(report.refused.len() as u32)
         }),
     })
 }

@@ -131,6 +131,8 @@ impl OperationService for Api {
 
         let api = self.clone();
         let stream = async_stream::try_stream! {
+            // The view depends on the replicated state, the agents' statuses, and the planner's
+            // report of what operations wait for.
             let mut applied = api.consensus.watch_applied();
             let mut inventory = api.inventory.watch();
             let mut report = api.publisher.report.clone();

@@ -183,6 +183,7 @@ impl Api {
         let owner = self
             .publisher
             .view(|sources| ConfigOwner::of(&sources, &operation.group));
+        // In Kong's hybrid mode, the configurations may be on a control plane outside this group.
         if owner != ConfigOwner::Group {
             let message = "kctl does not check the control plane of these data planes";
             return Err(Fault::new(Code::NO_ADMIN_API, message));

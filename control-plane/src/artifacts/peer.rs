@@ -50,7 +50,8 @@ pub(super) async fn send(
 ) -> Result<(), Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let size = blob.size();
-    // After a failed read, the peer finds the artifact truncated.
+    // A read error only ends the stream early. The peer then rejects the artifact, because its
+    // digest does not match.
     let parts: BoxStream<'static, _> = Box::pin(blob.pieces().map_while(move |data| {
         Some(pb::ArtifactPart {
             digest: digest.to_string(),
@@ -110,8 +111,9 @@ pub(super) async fn holdings(
 /// The keys that a member reports on to the leader.
 #[derive(Clone, Debug)]
 pub struct MemberKeys {
+    /// The member's TLS keys and certificate.
     pub keys: Keys,
-    /// Public ids.
+    /// The public ids of its keys for encrypting the cluster's secrets.
     pub sealing_keys: Vec<String>,
 }
 

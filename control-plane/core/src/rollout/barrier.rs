@@ -6,6 +6,9 @@
 //! and verifies the node. Anything else fails it, excuses it, or becomes a reason to wait that
 //! users see.
 //!
+//! To *excuse* a node is to go on without it. A node is *held* while a person forbids changes on
+//! it, and *ephemeral* if it may end at any time, as a container does.
+//!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::codes::Code;
@@ -68,9 +71,11 @@ pub(crate) fn judge(
     // A new leader fails no node until the agents have had time to report to it.
     let is_overdue =
         round.now.since(dispatched_at) > deadline_ms && round.fleet.is_grace_over(round.now);
-    // A silent ephemeral node has probably gone. Removals and rollbacks have no deadline.
+    // Removals and rollbacks wait for as long as it takes.
+    let has_deadline = !step.kind.must_succeed_everywhere();
+    // An unreachable ephemeral node has probably ended, which is no failure of the step.
     let will_be_excused = joined.is_ephemeral() && waiting.reason == Code::AGENT_UNREACHABLE;
-    if is_overdue && !step.kind.must_succeed_everywhere() && !will_be_excused {
+    if has_deadline && is_overdue && !will_be_excused {
         return Judgement::Over(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
     }
     Judgement::Open(waiting)
@@ -113,9 +118,12 @@ fn judge_answer(
             .conditions
             .iter()
             .any(|condition| condition.code == Code::PUT_BACK_DUE);
-    // A node is not finished while it is still out of its load balancer.
+    if is_restoring {
+        return None;
+    }
+    // A node that is still out of its load balancer can fail, but has not succeeded yet.
     let is_drained = step.kind.reloads() && status.drained;
-    if is_restoring || (is_drained && answer.failure.is_none()) {
+    if is_drained && answer.failure.is_none() {
         return None;
     }
 
@@ -177,11 +185,14 @@ impl<'a> RequiredProof<'a> {
     pub fn is_given(&self, node: &NodeId, answer: &PluginStatus) -> bool {
         let release = self.release.as_ref();
         match self.kind {
+            // An install places the files, tests them, and loads them.
             StepKind::Stage => release.is_some_and(|release| is_staged(answer, release)),
             StepKind::Preflight => release.is_some_and(|release| is_preflighted(answer, release)),
             StepKind::Enable => release.is_some_and(|release| is_loaded(answer, release)),
+            // A removal unloads the plugin, and deletes its files.
             StepKind::Disable => is_unloaded(answer),
             StepKind::Purge => is_purged(answer),
+            // A rollback loads what the node had before, and deletes the new files.
             StepKind::Restore => match self.former_release(node) {
                 Some(former) => is_loaded(answer, former),
                 None => is_unloaded(answer) || is_foreign(answer),
@@ -190,7 +201,8 @@ impl<'a> RequiredProof<'a> {
                 Some(former) => is_staged(answer, former) && answer.staged.len() == 1,
                 None => is_purged(answer),
             },
-            // These steps have no nodes. The applier's scans end them.
+            // These steps delete or re-create the plugin's configurations in Kong. They have no
+            // nodes.
             StepKind::Detach | StepKind::Attach => false,
         }
     }
@@ -292,19 +304,19 @@ fn explain_wait(
     }
 
     // An install can go on while Kong is down, so it names that as the reason only after a while.
-    let needs_kong =
+    let reports_kong_down =
         round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
-    let (code, message) = describe_progress(node, answer, kong, needs_kong);
+    let (code, message) = describe_progress(node, answer, kong, reports_kong_down);
     waiting(code, message, since)
 }
 
-/// Says what a live agent is doing, or what keeps it from finishing. With `needs_kong`, a Kong that
-/// is down counts as such an obstacle.
+/// Says what a live agent is doing, or what keeps it from finishing. A Kong that is down counts as
+/// such an obstacle only with `reports_kong_down`.
 fn describe_progress(
     node: &NodeId,
     answer: Option<&PluginStatus>,
     kong: KongState,
-    needs_kong: bool,
+    reports_kong_down: bool,
 ) -> (Code, String) {
     let agent_wait = answer.and_then(|answer| answer.waiting.as_ref());
     let failure = answer.and_then(|answer| answer.failure.as_ref());
@@ -313,7 +325,7 @@ fn describe_progress(
             (Code::KONG_DOWN, wait.message.clone())
         }
         (Some(wait), _) => (wait.code.clone(), wait.message.clone()),
-        _ if kong == KongState::Down && needs_kong => {
+        _ if kong == KongState::Down && reports_kong_down => {
             (Code::KONG_DOWN, format!("Kong is not running on {node}"))
         }
         _ if kong == KongState::Stopped => (

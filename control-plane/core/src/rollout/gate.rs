@@ -27,12 +27,12 @@ const UNREADY_MS: u64 = 10_000;
 #[expect(clippy::large_enum_variant, reason = "the caller unpacks it at once")]
 pub(crate) enum WaveGate {
     Open,
-    /// Closed, with the command to propose. Without a command, the report says what the operation
-    /// waits for.
+    /// The wave may not pass. The command, if any, fails nodes or pauses the operation.
     Closed(Option<Command>),
 }
 
-/// Decides whether a wave whose nodes all have a verdict may pass. A promoted wave always may.
+/// Decides whether a wave may pass, once each of its nodes is verified, failed or excused. Adds the
+/// reasons for waiting to `round.waiting`.
 pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
     let cursor = operation.cursor;
@@ -40,16 +40,19 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         return WaveGate::Open;
     }
 
-    // A removal checks the health between its waves only if the policy asks for a bake.
+    // Waves that load a release are always checked. Those of a removal are checked only if the
+    // policy asks for a bake.
+    let loads_release = step.kind == StepKind::Enable;
     let has_next_step = cursor + 1 < operation.steps.len();
-    if has_next_step && (step.kind == StepKind::Enable || operation.policy.bake_ms > 0) {
+    if has_next_step && (loads_release || operation.policy.bake_ms > 0) {
         let WaveHealth {
             failures,
             mut waits,
         } = assess_wave(round, step);
         // A removal must succeed on every node, so it waits instead of failing one.
-        if !failures.is_empty() && step.kind == StepKind::Enable {
-            return WaveGate::Closed(Some(round.relapse_command(failures)));
+        if !failures.is_empty() && loads_release {
+            let fail_nodes = round.relapse_command(failures);
+            return WaveGate::Closed(Some(fail_nodes));
         }
         waits.extend(check_bake(round, step));
         if !waits.is_empty() {
@@ -102,7 +105,8 @@ struct Problem {
     is_fatal: bool,
 }
 
-/// Checks that the verified nodes of the wave are still in the proven state.
+/// Checks that the verified nodes of the wave are still healthy. Skips nodes that are leaving the
+/// cluster or have probably gone.
 fn assess_wave(round: &PlanningRound<'_>, wave: &Step) -> WaveHealth {
     let mut health = WaveHealth::default();
     let proof = barrier::RequiredProof::of(round, wave);
@@ -110,7 +114,8 @@ fn assess_wave(round: &PlanningRound<'_>, wave: &Step) -> WaveHealth {
         .verified_nodes()
         .filter(|(node, _)| round.state.is_staying(node))
     {
-        // Each check relies on the one before it.
+        // The order matters: only a live agent's report is up to date, and only a healthy Kong
+        // shows its plugins.
         let problem = find_agent_problem(round, node)
             .or_else(|| find_kong_problem(round, node))
             .or_else(|| find_plugin_problem(round, &proof, node, entry));
@@ -145,6 +150,7 @@ fn find_agent_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Proble
             silent_ms / 1000
         ),
         since: last_seen,
+        // A new leader first gives the agents a grace period to report to it.
         is_fatal: fleet.is_grace_over(now) && silent_ms > round.operation.policy.node_deadline_ms,
     })
 }
@@ -189,6 +195,8 @@ fn find_plugin_problem(
     let policy = &round.operation.policy;
     let verified_at = entry.finished_at.unwrap_or(now);
 
+    // Take the plugin's status only from a report that quotes the grant, the leader's permission to
+    // act in this wave.
     let answer = entry
         .grant
         .and_then(|grant| fleet.answer(node, &round.operation.plugin, grant));
@@ -220,9 +228,9 @@ fn find_plugin_problem(
 }
 
 /// What a paused operation waits for, and what can be done.
-pub(crate) fn describe_pause(operation: &Operation, hold: &OperationPause) -> WaitingOn {
+pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> WaitingOn {
     let id = &operation.id;
-    let (reason, message) = match &hold.cause {
+    let (reason, message) = match &pause.cause {
         PauseCause::Wave(1) => (Code::CANARY_PAUSED, describe_wave_pause(operation, 1)),
         PauseCause::Wave(wave) => (Code::WAVE_PAUSED, describe_wave_pause(operation, *wave)),
         PauseCause::Person { reason } => {
@@ -253,13 +261,14 @@ pub(crate) fn describe_pause(operation: &Operation, hold: &OperationPause) -> Wa
         node: None,
         reason,
         message,
-        since: hold.since,
+        since: pause.since,
     }
 }
 
 fn describe_wave_pause(operation: &Operation, wave: u32) -> String {
     // Ephemeral nodes may leave while the operation is paused.
-    let have_nodes_gone = operation.churn.is_some()
+    let has_ephemeral_nodes = operation.churn.is_some();
+    let have_nodes_gone = has_ephemeral_nodes
         && operation
             .current_step()
             .is_some_and(|step| !step.has_verified_nodes());

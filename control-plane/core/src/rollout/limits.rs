@@ -1,8 +1,13 @@
-//! Enforces the limits that people set on changes: holds on nodes and groups, and maintenance
-//! windows. Also decides when a decommissioned node has finished leaving.
+//! Enforces the limits that people set on changes: holds and maintenance windows. Also decides when
+//! a decommissioned node has finished leaving.
 //!
-//! Holds and windows apply when nodes are dispatched, and before a removal scans for its first
-//! entity. A held node's deadline does not run.
+//! A *hold* is a person's order not to change a node or a group. Holds and windows apply when an
+//! operation tells nodes to act, and before a removal begins to delete the plugin's configurations
+//! from Kong (the step `Detach`). A held node's deadline does not run.
+//!
+//! A leaving node either removes kctl's plugins or keeps them. The log position of that instruction
+//! is its *grant*, which the agent quotes in its reports. Once a report shows that the node is
+//! done, the leader *forgets* the node: it deletes it from the cluster's state.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -128,10 +133,10 @@ fn plan_forgetting_node(
     })
 }
 
-/// What would keep the node's Kong from serving or restarting with its plugins once its agent is
-/// gone.
+/// Finds work that the agent must finish before it leaves: a pending rollback, a repair of
+/// kong.conf or of files, or the return to the load balancer.
 pub(crate) fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
-    const CODES: [Code; 4] = [
+    const UNFINISHED_WORK: [Code; 4] = [
         Code::PUT_BACK_DUE,
         Code::DRIFT_CONF,
         Code::DRIFT_FILES,
@@ -140,7 +145,7 @@ pub(crate) fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
     if let Some(condition) = status
         .conditions
         .iter()
-        .find(|condition| CODES.contains(&condition.code))
+        .find(|condition| UNFINISHED_WORK.contains(&condition.code))
     {
         return Some(condition.clone());
     }
@@ -166,9 +171,8 @@ fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
     }
     let is_empty = status.plugins.values().all(|plugin| {
         let is_absent = plugin.stage == Stage::Absent && plugin.loaded.is_none();
-        plugin.grant == grant
-            && plugin.staged.is_empty()
-            && (is_absent || barrier::is_foreign(plugin))
+        let was_installed_by_others = barrier::is_foreign(plugin);
+        plugin.grant == grant && plugin.staged.is_empty() && (is_absent || was_installed_by_others)
     });
     is_empty.then(|| "nothing of kctl's is left there".into())
 }

@@ -1,9 +1,11 @@
-//! Interventions by people: pause, resume, promote, retry, excuse, abort. Their guards are checked
-//! here, when the command is applied, so the state cannot change between check and effect.
+//! Applies people's interventions in an operation: pause, resume, promote (let a wave pass), retry,
+//! excuse (go on without a node) and abort. Each leaves a *note* in the operation's history.
 //!
-//! All are one command, `Intervene`, with a file for each verb. The leader expands the steps of a
-//! retry or a rollback, and `apply` compares them with the cursor. A paused operation still accepts
-//! verdicts.
+//! All are one command, `Intervene`. Its guards are checked here, when it is applied, so the state
+//! cannot change between check and effect. A retry or an abort brings its new steps along, and is
+//! rejected if the operation is no longer at the step `from` for which they were planned.
+//!
+//! A pause is stored under the name `hold`. A paused operation still records its nodes' results.
 
 mod abort;
 mod excuse;
@@ -43,7 +45,7 @@ pub(super) fn intervene(
         verb: verb.clone(),
     };
 
-    // Recognize a retry first: its own first try may have ended the operation.
+    // Recognize a repeated request first: its first delivery may have ended the operation.
     if let Some(record) = state.requests.get(&request.id) {
         return if record.body == request.body && record.operation == *id {
             Ok(vec![event])
@@ -103,19 +105,25 @@ pub(super) fn intervene(
 }
 
 /// Whether the operation may get one more note. The limit never blocks an abort, or an excuse
-/// during a rescue. Their notes are limited anyway: one for the abort, and one for each node.
+/// during a rescue such as a rollback. These add at most one note for the abort, and one for each
+/// node.
 pub(crate) fn has_room_for(
     state: &ClusterState,
     operation: &Operation,
     intervention: &Intervention,
 ) -> bool {
-    let is_rescue = match intervention {
+    if operation.interventions.notes.len() < MAX_NOTES {
+        return true;
+    }
+    // Older members know no exceptions, and all members must come to the same result.
+    if state.feature_level < Level::FIVE {
+        return false;
+    }
+    match intervention {
         Intervention::Abort { .. } => true,
         Intervention::Excuse { .. } => operation.purpose() == Purpose::Rescue,
         _ => false,
-    };
-    operation.interventions.notes.len() < MAX_NOTES
-        || (is_rescue && state.feature_level >= Level::FIVE)
+    }
 }
 
 /// Pauses the operation because its policy says so.
@@ -195,6 +203,8 @@ fn unpause(operation: &mut Operation) {
     forget_vanished_nodes(operation);
 }
 
+/// Clears the list of *vanished* nodes: containers that ended unexpectedly after they were told to
+/// load the release. They count against the release, which may have killed them.
 fn forget_vanished_nodes(operation: &mut Operation) {
     if let Some(churn) = &mut operation.churn {
         churn.vanished.clear();

@@ -3,11 +3,14 @@
 //!
 //! The operation's *cursor* is its current step. To *dispatch* a node is to give it a *grant*, the
 //! log position that allows it to act. To *settle* it is to record its verdict. The *barrier* ends
-//! a step once all nodes have one, and the wave has stayed healthy for its *bake*.
+//! a step once all nodes have a verdict, and have stayed healthy for a set time, the *bake*.
 //!
 //! The leader has decided each command on an earlier state. So every handler checks the decision
 //! again, and rejects it as `SUPERSEDED` if it no longer holds. In particular, no barrier passes
 //! before the bake is over, with too many failures, or while the operation waits for a person.
+//!
+//! Setting `state.generation` marks that the desired state of some node has changed. Operations
+//! that must succeed or roll back together form a *batch*, and are each other's *siblings*.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -240,6 +243,7 @@ pub(super) fn settle(
         entry.verdict = Some(verdict);
         entry.finished_at = Some(at.proposed_at);
     });
+    // Once a wave of a removal has unloaded the plugin, Kong is scanned for configurations again.
     if entities::request_scan_if_wave_complete(operation, at, step) {
         state.generation = at.index;
     }
@@ -280,6 +284,7 @@ pub(super) fn advance(
 
     operation.steps[from].checked = checked;
     pass_barrier(operation, at, from, summary);
+    // After the last step, have the plugin's configurations compared with Kong again.
     configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(vec![Event::BarrierPassed {
@@ -305,9 +310,8 @@ fn ensure_barrier_can_pass(
         return Err(superseded(id, "all its nodes have gone"));
     }
     let has_failures = step.failed_nodes().next().is_some();
-    if operation.reaction_to_failures(step).is_some()
-        || (has_failures && step.kind.must_succeed_everywhere())
-    {
+    let exceeds_failure_policy = operation.reaction_to_failures(step).is_some();
+    if exceeds_failure_policy || (has_failures && step.kind.must_succeed_everywhere()) {
         return Err(superseded(
             id,
             "too many nodes failed for the barrier to be passed",
@@ -333,6 +337,7 @@ fn ensure_barrier_can_pass(
         ));
     }
     ensure_earlier_barriers_passed(operation, from)?;
+    // A removal needs a fresh scan that found no configuration of the plugin in Kong.
     fence::check(state, operation, from, scanned)?;
     if step.kind == StepKind::Attach {
         return Err(superseded(
@@ -353,6 +358,8 @@ pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize,
     operation.cursor = from + 1;
 
     match operation.current_step().map(|next| next.kind) {
+        // The applier is the node that writes the plugin's configurations to Kong. It is released
+        // after the last step, and gets a new grant for the step that re-creates them.
         None => operation.applier = None,
         Some(StepKind::Attach) => entities::renew_applier_grant(operation, at),
         Some(_) => {}
@@ -406,6 +413,7 @@ pub(super) fn reroute(
     operation.phase = phase;
     operation.error = error.or_else(|| operation.error.take());
 
+    // Take nodes that are leaving or have gone out of the new steps.
     maintenance::drop_non_staying_nodes(state, id);
     state.generation = at.index;
     Ok(vec![Event::Rerouted {
@@ -433,11 +441,11 @@ fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Step]) ->
     }
 }
 
-/// Returns the cause of a rollback that [`intervene::roll_back`] has to handle, because only that
-/// can roll back a removal or a paused operation. There are two cases:
+/// Returns the cause if the rollback has to take the path of a person's abort. Only that path can
+/// roll back a removal or a paused operation. There are two cases:
 ///
 /// - Another operation of the same batch rolls back.
-/// - The operation is a removal that the leader watches for harm to the traffic.
+/// - The leader checks the traffic during a removal, and has found harm.
 fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<RollbackCause> {
     if let Some(sibling) = batch::rolled_back_sibling(state, operation) {
         return Some(if sibling.interventions.aborted {

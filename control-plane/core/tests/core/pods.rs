@@ -1,6 +1,10 @@
 //! The fixture for ephemeral nodes: a group of *pods* that the test starts, restarts, silences and
 //! ends by name. Unlike those of [`World`], their agents reach their specs at once. Contains no
 //! tests.
+//!
+//! An *ephemeral* node joins (*arrives*) and leaves without a person's approval; a *machine* is a
+//! permanent node. A *spec* is the state that the leader wants a node to have. An [`AgentStart`]
+//! identifies one run of an agent: its installation (`nonce`) and the number of the start (`boot`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -221,6 +225,7 @@ impl Pods {
         self.arrive(name, self.new_agent());
     }
 
+    /// Restarts the pod's agent, which keeps its installation.
     pub fn restart(&mut self, name: &str) {
         let start = self.running.get_mut(&node(name)).unwrap();
         start.boot += 1;
@@ -261,6 +266,7 @@ impl Pods {
         Ok(())
     }
 
+    /// Stops the pod, whose agent tells the leader that it ends.
     pub fn end(&mut self, name: &str, cause: Departure) {
         let start = self.silence(name).start;
         self.say_goodbye(name, start, cause).unwrap();

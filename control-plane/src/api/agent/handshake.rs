@@ -92,7 +92,8 @@ impl AgentStream {
             .unwrap_or(node);
 
         let now = Timestamp::now();
-        // An agent that presents a certificate supports TLS, which came with level 2.
+        // Old agents report no feature level. One that presents a certificate has at least level 2,
+        // which introduced TLS.
         let level = Level::from_wire(hello.feature_level).or(certificate.map(|_| Level::TWO));
         let is_supervised = hello.ephemeral.is_some_and(|settings| settings.supervised);
         let build = AgentBuild {
@@ -172,10 +173,13 @@ impl AgentStream {
     ) -> Result<Option<Command>, Fault> {
         let reject_reason = self.api.reject_reason(node, hello);
         match self.classify_arrival(node, group, hello, status, reject_reason)? {
-            // `reject_reason` decides about these below.
+            // A permanent node, or an ephemeral one that is treated like one: the check below
+            // decides.
             None | Some(Arrival::Known | Arrival::Rejected(_)) => {}
             Some(Arrival::New(command)) => return Ok(Some(*command)),
+            // A former agent of this name may still write to Kong's database. The new one retries.
             Some(Arrival::Early(fault)) => return Err(fault),
+            // Another agent is connected under this name.
             Some(Arrival::Clone(fault)) => {
                 self.api.inventory.record_clone(node, Timestamp::now());
                 return Err(fault);

@@ -14,7 +14,11 @@ use crate::rollout::traffic::summary::OLDER_MEMBER;
 use crate::state::configs::ConfigRevision;
 use crate::views::{ViewSources, error};
 
-/// `pending_ids` has the ids of the configurations that the newest revision has yet to change in
+/// Describes one configuration. It is *foreign* if kctl does not manage it, and has *drift* if it
+/// was changed in Kong without kctl.
+///
+/// `suspended` names the plugins whose configurations kctl leaves alone, for example during their
+/// removal. `pending_ids` are the configurations that the newest revision has yet to change in
 /// Kong.
 pub(super) fn config_view(
     listed: ListedConfig,
@@ -135,8 +139,9 @@ pub(super) fn summarize(comparison: &Comparison) -> String {
     }
 }
 
-/// The configuration values that recent changes of release have dropped. Nodes share their
-/// configurations, so the report with the highest count stands for all.
+/// Lists the configuration values that were lost because a plugin's new release has no field for
+/// them. The nodes of a group share their configurations, so for each plugin and operation this
+/// takes the report with the most values.
 pub(super) fn dropped_values(
     sources: ViewSources<'_>,
     group: &GroupName,

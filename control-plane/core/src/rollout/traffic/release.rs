@@ -1,8 +1,10 @@
 //! Judges the traffic of each node that has loaded the release of an install or upgrade.
 //!
-//! [`ReleaseTraffic`] finds out when each node loaded the release, chooses the *peers* that the
-//! node is compared with, and applies `--accept` to the findings. [`super::wave`] acts on the
-//! result.
+//! [`ReleaseTraffic`] finds out when each node loaded the release. It compares the node's traffic
+//! since then with that before (its *baseline*), and with that of its *peers*: nodes without the
+//! release or, for the last wave, those of earlier waves. A finding is *clear* if the release
+//! caused the harm, and *suspected* if it is too early to tell. Users can allow some kinds of harm
+//! with `--accept`. [`super::wave`] acts on the result.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -93,7 +95,7 @@ impl<'a> ReleaseTraffic<'a> {
     }
 
     /// Finds what is or may be worse on the node since it loaded the release, gravest first. The
-    /// release's own Lua errors are not included: [`super::wave`] reads them from the node's watch.
+    /// release's own Lua errors are not included: [`super::wave`] checks those separately.
     pub fn judge(&self, node: &NodeId) -> Vec<Finding> {
         let Some(ChangedNode { traffic, loaded_at }) = self.changed.get(node) else {
             return Vec::new();
@@ -142,7 +144,8 @@ impl<'a> ReleaseTraffic<'a> {
             .any(|finding| finding.is_suspected() && !self.is_accepted(finding.harm))
     }
 
-    /// Whether the reports of a peer end before a full watch of the node does.
+    /// Whether some peer has yet to report on the whole time for which the node is watched after
+    /// its reload.
     pub fn has_lagging_peer(&self, node: &NodeId) -> bool {
         let Some(changed) = self.changed.get(node) else {
             return false;
@@ -167,7 +170,7 @@ impl<'a> ReleaseTraffic<'a> {
     }
 
     fn is_accepted(&self, harm: Harm) -> bool {
-        // An undo restores a release that people know, with its 4xx and its latency.
+        // An undo restores a release that ran before, so its 4xx and its latency count as accepted.
         let is_undo = self.operation.undo_to.is_some();
         accept_option_for(harm)
             .is_some_and(|option| is_undo || self.operation.policy.accept.contains(&option))

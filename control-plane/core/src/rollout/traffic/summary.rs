@@ -1,8 +1,11 @@
 //! Words the sentence that tells the user what was checked on traffic, and what could not be.
 //!
-//! The sentence is a list of clauses, such as "250 requests, no errors; 2 probes passed". The
-//! leader appends it to the summary of each wave, where it covers all waves so far. It is
-//! replicated with the wave's barrier, from feature level 5 also as a field of its own.
+//! The sentence is a list of clauses, such as "250 requests, no errors; 2 probes passed". When a
+//! *wave* (a batch of nodes that change together) is over, the leader appends the sentence to the
+//! wave's summary. It covers all waves so far.
+//!
+//! The cluster's *feature level* says what its oldest member understands. From level 4, the traffic
+//! of removals is checked. From level 5, the sentence is also stored in `Step::checked`.
 
 mod measurements;
 mod watches;
@@ -73,7 +76,8 @@ fn describe_removal(round: &PlanningRound<'_>) -> String {
     }
 }
 
-/// Describes a change that reached all nodes of the group at once: a removal or a revision.
+/// Describes a change that reached all nodes of the group at once: a removal, or a change of plugin
+/// configurations.
 pub(super) fn describe_group_change(
     state: &ClusterState,
     fleet: &Fleet,

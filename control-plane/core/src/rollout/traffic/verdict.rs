@@ -80,7 +80,7 @@ impl Harm {
 pub enum Certainty {
     /// Clients are served worse, but something else explains it.
     Explained,
-    /// It takes more requests or more time to tell. This extends a watch.
+    /// It takes more requests or more time to tell. The node is then watched for longer.
     Suspected,
     /// The change did it. Only such a finding can stop a change.
     Clear,
@@ -164,19 +164,21 @@ pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
     // Unlike `newer_slices`, this lacks the idle time before the first request, which would lower
     // rates.
     let mut baseline = Counts::default();
-    // How long the node had been free of trouble at `at`. It is set at the newest troubled slice.
-    let mut recovered_ms = None;
+    let mut has_recent_trouble = false;
 
     for (_, slice) in node.up_to(at).spans() {
         // A slice is troubled if the time after it, summed up in `newer_slices`, went clearly
         // better.
         let is_trouble = newer_slices.requests >= SUFFICIENT_BASELINE_REQUESTS
             && shares::is_more_successful(newer_slices, slice.counts);
-        if is_trouble {
-            let trouble_free_ms = *recovered_ms.get_or_insert(newer_slices.ms);
-            if trouble_free_ms >= RECOVERY_MS {
+        // The newest troubled slice decides. If it is recent, the node had not recovered, and all
+        // of its trouble belongs to the baseline.
+        if is_trouble && !has_recent_trouble {
+            let had_recovered = newer_slices.ms >= RECOVERY_MS;
+            if had_recovered {
                 break;
             }
+            has_recent_trouble = true;
         }
 
         // No request is counted during an outage of the database, so the minute reaches across it.

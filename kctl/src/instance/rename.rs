@@ -1,5 +1,6 @@
 //! Renames a plugin for `--as`: moves its modules from `kong.plugins.OLD` to `kong.plugins.NEW`,
-//! and changes the strings that refer to them.
+//! and changes the strings that refer to them. The renamed copy is an *instance*, which can run
+//! beside the original.
 //!
 //! 1. Reject a plugin that computes its module names in a way that kctl cannot follow.
 //! 2. Collect the edits: `kong.plugins.OLD` in strings, and constants that are the old name.
@@ -21,6 +22,7 @@ use super::expression::{Piece, Place, split_known_prefix};
 use super::reader::{Argument, Chunk, Names, file_of, read};
 use super::{Changes, edit_module, rebuild, unsupported, wrap};
 
+/// The start of the name of every module of a plugin.
 const ROOT: &str = "kong.plugins.";
 /// The directory in the instance for modules that lay beside the plugin.
 const MOVED_LIBRARIES_DIR: &str = "_modules";
@@ -38,7 +40,9 @@ struct Edit {
 }
 
 pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Fault> {
-    let changes = Changes::of(&loaded.package);
+    // An earlier `--as` or `--priority` has wrapped the handler in code that records its changes.
+    // Rename the plain sources, and wrap the handler again at the end.
+    let earlier_changes = Changes::of(&loaded.package);
     let package = remove_wrappers(&loaded.package)?;
     let files: Files = package
         .installed_files()
@@ -72,11 +76,11 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
 
     // The handler records which plugin this is a copy of. After several renames, that is still the
     // first name. A plugin that gets its first name back records nothing.
-    let first_name = changes.original.unwrap_or_else(|| old.to_owned());
+    let first_name = earlier_changes.original.unwrap_or_else(|| old.to_owned());
     let original = (first_name != new.as_str()).then_some(first_name);
     let changes = Changes {
         original,
-        ..changes
+        ..earlier_changes
     };
     let package = rebuild(&package, new, renamed)?;
     let package = edit_module(&package, "handler", |source| {
@@ -119,7 +123,7 @@ impl<'a> Renamer<'a> {
 
     /// Whether the module is `kong.plugins.OLD` or below it.
     fn is_plugin_module(&self, module: &str) -> bool {
-        self.find_mentions(module.as_bytes()).next() == Some(ROOT.len())
+        module.len() > ROOT.len() && self.is_mention_at(module.as_bytes(), ROOT.len())
     }
 
     /// Where a text has the old name, in `kong.plugins.NAME` or `kong/plugins/NAME`.
@@ -137,10 +141,11 @@ impl<'a> Renamer<'a> {
         let dotted_root = text[start..offset]
             .iter()
             .map(|&byte| if byte == b'/' { b'.' } else { byte });
+        let is_inside_longer_name =
+            is_name_byte(offset + self.old.len()) || start.checked_sub(1).is_some_and(is_name_byte);
         dotted_root.eq(ROOT.bytes())
             && text[offset..].starts_with(self.old.as_bytes())
-            && !is_name_byte(offset + self.old.len())
-            && !start.checked_sub(1).is_some_and(is_name_byte)
+            && !is_inside_longer_name
     }
 
     /// The file as the user knows it, with the line of a token.
@@ -177,7 +182,8 @@ impl<'a> Renamer<'a> {
             // A library's `require(name)` gets the whole name from its caller, and kctl edits the
             // string in the caller.
             let is_named_by_caller = self.is_library(file) && prefix.is_empty();
-            // A name that is derived from `...` changes by itself when the file moves.
+            // Lua passes a module its own name as `...`. A name that is derived from it changes by
+            // itself when the file moves.
             let follows_file = *next == Piece::FromModuleName;
             if may_be_plugin_module && !is_named_by_caller && !follows_file {
                 return Err(self.cannot_follow_error(file, module));

@@ -1,10 +1,10 @@
 //! Runs the embedded member and agent of `--local`, connected by a network inside this process.
 //!
-//! Each has a thread of its own, because the command blocks while it lints or asks a question. The
-//! agent's thread also handles signals, so that it can end its child processes before kctl exits.
-//!
 //! With `--local`, kctl manages the Kong of this machine without a cluster. For the length of one
 //! command, it is itself the control plane (one *member*) and the node's *agent*.
+//!
+//! Each has a thread of its own, because the command blocks while it lints or asks a question. The
+//! agent's thread also handles signals, so that it can end its child processes before kctl exits.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

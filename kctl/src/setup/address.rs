@@ -103,6 +103,7 @@ impl Host {
         let resolved = (text.as_str(), 0).to_socket_addrs();
         let resolved =
             resolved.map_err(|e| invalid_address(&text, &format!("does not resolve: {e}")))?;
+        // An address belongs to this machine if a socket can bind to it.
         let local_addresses: Vec<SocketAddr> = resolved
             .filter(|address| TcpListener::bind(address).is_ok())
             .collect();
@@ -113,8 +114,8 @@ impl Host {
             }
             Self::Ip(ip) => Ok(*ip),
             Self::Name(_) if self.is_loopback() => Ok(Ipv4Addr::LOCALHOST.into()),
-            // Other machines may resolve the name differently: Debian maps the own host name to
-            // 127.0.1.1.
+            // Listen on all interfaces, because other machines may resolve the name to another
+            // address. Debian, for example, maps the machine's own name to 127.0.1.1.
             Self::Name(_) if local_addresses.iter().any(SocketAddr::is_ipv6) => {
                 Ok(Ipv6Addr::UNSPECIFIED.into())
             }

@@ -117,11 +117,7 @@ pub(super) enum Outcome {
 }
 
 /// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
-pub(super) fn find(
-    tree: Tree,
-    mut query: Query<'_>,
-    lua: &dyn Evaluator,
-) -> Result<Outcome, Fault> {
+pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<Outcome, Fault> {
     let options = query.options;
     let wanted = query.options.name.as_ref();
     let search = Search::new(&tree, query.kind);
@@ -130,7 +126,7 @@ pub(super) fn find(
     }
 
     let is_rockspec_given = query.rockspec.is_some() && !options.ignore_rockspec;
-    let rockspecs = take_rockspecs(&tree, &search, &mut query, lua);
+    let rockspecs = collect_rockspecs(&tree, &search, &query, lua);
     let candidates = match rockspecs.as_slice() {
         [rockspec] if is_rockspec_given => {
             candidates::find_for_rockspec(&tree, &search, rockspec, wanted)?
@@ -176,23 +172,28 @@ fn reject_native_libraries(tree: &Tree, search: &Search) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Collects the rockspecs to consider, and moves those of `query` out of it. The rockspec that the
-/// user gave replaces those of the tree. Those of the outer archive come last.
-fn take_rockspecs(
+/// Collects the rockspecs to consider. The rockspec that the user gave replaces those of the tree.
+/// Those of the outer archive come last, unless the tree has one of the same name.
+fn collect_rockspecs(
     tree: &Tree,
     search: &Search,
-    query: &mut Query<'_>,
+    query: &Query<'_>,
     lua: &dyn Evaluator,
 ) -> Vec<RockspecFile> {
-    let mut rockspecs = match query.rockspec.take() {
-        _ if query.options.ignore_rockspec => Vec::new(),
-        Some(rockspec) => vec![rockspec],
-        None => search.rockspecs(tree, lua),
+    let mut rockspecs = if query.options.ignore_rockspec {
+        Vec::new()
+    } else if let Some(rockspec) = &query.rockspec {
+        vec![rockspec.clone()]
+    } else {
+        search.rockspecs(tree, lua)
     };
-    query
+    let only_in_outer: Vec<RockspecFile> = query
         .outer
-        .retain(|outer| rockspecs.iter().all(|file| file.stem != outer.stem));
-    rockspecs.append(&mut query.outer);
+        .iter()
+        .filter(|outer| rockspecs.iter().all(|file| file.stem != outer.stem))
+        .cloned()
+        .collect();
+    rockspecs.extend(only_in_outer);
 
     for file in &mut rockspecs {
         if let Ok(rockspec) = &mut file.parsed {
@@ -219,6 +220,8 @@ fn extract_plugin(
     if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
         return Err(refusal);
     }
+    // From here on, `tree` has only the files that are not the plugin's own. The searches for extra
+    // modules and nearby files rely on that.
     let files = take_listed(&mut tree, &list)?;
 
     let is_bare = chosen.layout == Layout::Bare;

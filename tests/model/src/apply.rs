@@ -8,7 +8,8 @@
 //!
 //! An operation is a list of steps, and a step is *open* until it is over. A *grant* is the
 //! generation at which a node was told to act. The *applier* is the node that scans Kong for the
-//! plugin's configurations during a removal.
+//! plugin's configurations during a removal. A node is *staying* if it is registered and not
+//! leaving.
 
 mod progress;
 pub mod reroute;
@@ -104,9 +105,12 @@ fn add_to_open_steps(setup: &Setup, operation: &mut Operation, node: usize) {
         .steps
         .iter()
         .any(|step| !step.is_over() && has(step.members, node));
+    if is_included || setup.has_mutant(Mutant::FrozenMembers) {
+        return;
+    }
+
     let kinds: &[StepKind] = match operation.kind {
-        _ if is_included || setup.has_mutant(Mutant::FrozenMembers) => &[],
-        Kind::Remove if setup.has_mutant(Mutant::JoinerStraightToActive) => &[],
+        Kind::Remove if setup.has_mutant(Mutant::JoinerStraightToActive) => return,
         Kind::Install => &[StepKind::Enable],
         Kind::Remove => &[StepKind::Disable, StepKind::Purge],
     };
@@ -170,6 +174,7 @@ fn unregister(cluster: &mut Cluster, node: usize) {
     insert(&mut cluster.gone, node);
     cluster.generation += 1;
     stop_waiting_for(cluster, node);
+    // Unlike a leaving node, it also goes from the open steps in which it is verified.
     if let Some(operation) = cluster.running_operation_mut() {
         for step in operation.open_steps_mut() {
             remove(&mut step.members, node);

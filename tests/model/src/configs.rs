@@ -13,7 +13,7 @@ pub const NODES: usize = 2;
 /// The value in Kong after a change that did not come from kctl.
 const FOREIGN_VALUE: u8 = u8::MAX;
 
-/// A guard to leave out.
+/// A bug that a test plants, to show that an invariant fails without the guard in question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// An agent writes without asking the leader whether it still has the task.
@@ -82,6 +82,7 @@ struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     revision: u8,
+    /// The leader has recorded that Kong has the newest revision.
     applied: bool,
     applier: Option<Applier>,
     /// The number of grants so far.
@@ -94,10 +95,9 @@ pub struct World {
     changed_since_applied: bool,
     /// Others changed Kong since the newest revision was set.
     changed_since_set: bool,
-    // How often each fault can still happen.
-    changes: u8,
-    silences: u8,
-    restarts: u8,
+    foreign_changes_left: u8,
+    silences_left: u8,
+    restarts_left: u8,
     violation: Option<Invariant>,
 }
 
@@ -188,7 +188,7 @@ impl World {
             Action::DeliverSpec(node) => self.nodes[node].task = self.task(node),
             Action::DeliverReport(node) => self.reports[node] = self.nodes[node].completed_task,
             Action::Silence(node) => {
-                self.silences -= 1;
+                self.silences_left -= 1;
                 self.nodes[node].has_lease = false;
                 if let Some(pending_write) = &mut self.nodes[node].pending_write {
                     pending_write.lease_gap = true;
@@ -196,7 +196,7 @@ impl World {
             }
             Action::RenewLease(node) => {
                 self.nodes[node].has_lease = true;
-                // A stream begins with the agent's present report.
+                // The agent has reconnected, and its first message is its present report.
                 self.reports[node] = self.nodes[node].completed_task;
             }
             Action::Compare(node) => self.compare(setup, node)?,
@@ -211,7 +211,7 @@ impl World {
             }
             Action::Write(node) => self.write(setup, node)?,
             Action::Restart(node) => {
-                self.restarts -= 1;
+                self.restarts_left -= 1;
                 let task = self.nodes[node].task;
                 self.nodes[node] = Node {
                     task,
@@ -219,7 +219,7 @@ impl World {
                 };
             }
             Action::ForeignChange => {
-                self.changes -= 1;
+                self.foreign_changes_left -= 1;
                 self.kong_value = FOREIGN_VALUE;
                 self.changed_since_set = true;
                 self.changed_since_applied = self.applied;
@@ -315,9 +315,9 @@ impl Model for Setup {
             kong_value: 0,
             changed_since_applied: false,
             changed_since_set: false,
-            changes: self.changes,
-            silences: self.silences,
-            restarts: self.restarts,
+            foreign_changes_left: self.changes,
+            silences_left: self.silences,
+            restarts_left: self.restarts,
             violation: None,
         }]
     }
@@ -329,7 +329,7 @@ impl Model for Setup {
         if world.revision < self.revisions {
             actions.push(Action::SetRevision);
         }
-        if world.changes > 0 {
+        if world.foreign_changes_left > 0 {
             actions.push(Action::ForeignChange);
         }
         actions.push(Action::MarkApplied);
@@ -339,7 +339,7 @@ impl Model for Setup {
                 actions.push(Action::Assign(node));
             }
             actions.extend([Action::DeliverSpec(node), Action::DeliverReport(node)]);
-            if world.restarts > 0 {
+            if world.restarts_left > 0 {
                 actions.push(Action::Restart(node));
             }
             match world.nodes[node].pending_write {
@@ -350,7 +350,7 @@ impl Model for Setup {
             }
             if !world.nodes[node].has_lease {
                 actions.push(Action::RenewLease(node));
-            } else if world.silences > 0 {
+            } else if world.silences_left > 0 {
                 actions.push(Action::Silence(node));
             }
         }

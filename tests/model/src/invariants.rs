@@ -2,7 +2,10 @@
 //! the state, so that the checker finds the shortest path to them.
 //!
 //! A removal passes the *detach barrier* once the entities are deleted, the *Admin API fence* once
-//! no Admin API has the plugin, and the *unload barrier* once no worker has it.
+//! no Admin API has the plugin, and the *unload barrier* once no worker has it. Its steps are
+//! `Detach`, `Disable` (unload) and `Purge` (delete the files). An *entity* is a configuration of
+//! the plugin in Kong, which is *recorded* in the log before its deletion. A node is *staying* if
+//! it is registered and not leaving.
 //!
 //! - **I1** Files are deleted only if nothing on the node needs them, and only while an install is
 //!   rolled back or after the unload barrier. By then no node of the group runs the plugin.
@@ -234,6 +237,7 @@ fn is_result_true(world: &World, operation: &Operation) -> bool {
         }
         // A node that joins after the last step gets the plugin outside of the operation.
         (Phase::Succeeded, Kind::Install) => nodes(operation.members() & staying).all(is_loaded),
+        // An aborted removal must have restored the entities and the plugin.
         (Phase::Compensated, _) => {
             let disabled_nodes = operation.dispatched_in(&[StepKind::Disable]) & staying;
             is_subset(operation.recorded, world.entities) && nodes(disabled_nodes).all(is_loaded)

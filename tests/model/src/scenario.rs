@@ -1,10 +1,17 @@
 //! The scenarios that the model checker explores.
 //!
 //! The number of states grows quickly with each node and fault. So each scenario combines only a
-//! few faults, and lists the goals that must be reachable with them.
+//! few faults, and lists the goals that must be reachable with them. `Done` is a removal that
+//! succeeded, and `Compensated` one that was aborted and restored everything.
 //!
-//! A `budget` says how often each fault may happen; [`Budget`] explains the faults. An *entity* is
-//! a configuration of the plugin in Kong.
+//! `members` are the nodes at the start. An *entity* is a configuration of the plugin in Kong. A
+//! `budget` says how often each fault may happen. The less obvious faults are:
+//!
+//! - `recreations`: a user creates an entity during the removal.
+//! - `depositions`: the leader is replaced without knowing it; `stale` counts its later proposals.
+//! - `delayed`: a proposal is committed late, or lost.
+//! - `leaves`: a node is asked to leave; with `decommissions`, it is destroyed.
+//! - `silences`: a node is unreachable for longer than its lease.
 
 use crate::cluster::Kind;
 use crate::mask::{EMPTY, Mask};

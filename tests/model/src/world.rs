@@ -19,10 +19,13 @@ use crate::plan::{Inventory, Round};
 use crate::setup::{Budget, Mutant, Setup};
 use crate::spec::node_spec;
 
+const FIRST_BOOT: u8 = 1;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     /// The state after the whole log, all of which the leader has applied.
     pub cluster: Arc<Cluster>,
+    /// The agents' latest reports, which only the leader has.
     pub inventory: Arc<Inventory>,
     pub deposed: Option<Arc<Deposed>>,
     /// Proposals that are not committed yet.
@@ -48,7 +51,7 @@ impl World {
     pub fn new(setup: &Setup) -> Self {
         let boots = std::array::from_fn(|node| {
             if has(setup.members, node) {
-                1
+                FIRST_BOOT
             } else {
                 UNREGISTERED
             }
@@ -72,7 +75,7 @@ impl World {
                 Default::default()
             };
             let mut machine = Machine::at_rest(is_member && setup.installed, spec);
-            machine.boot = 1;
+            machine.boot = FIRST_BOOT;
             machine.report_in_flight = is_member.then(|| machine.report());
             machine
         });
@@ -101,7 +104,8 @@ impl World {
             return false;
         }
         let before = std::mem::replace(&mut self.cluster, Arc::new(cluster));
-        // `scanned` means that a scan has arrived since the last verdict, so a verdict resets it.
+        // Only the bug `FenceByArrival` sets `scanned`; see `store_report`. It means that a scan
+        // has arrived since a node last completed a step, so such a completion resets it.
         if matches!(command, Command::Settle { .. }) && self.inventory.scanned {
             Arc::make_mut(&mut self.inventory).scanned = false;
         }
@@ -195,13 +199,16 @@ impl World {
 
         let inventory = Arc::make_mut(&mut self.inventory);
         inventory.reports[node] = Some(report);
-        // With this bug, the leader notes when a scan arrives instead of when it began.
+        // A removal needs a scan for entities that began after the nodes dropped the plugin. With
+        // this bug, the leader accepts any scan that arrives after that.
         if setup.has_mutant(Mutant::FenceByArrival)
             && let Some(scan) = report.task
         {
             let former_scan = former.and_then(|former| former.task);
-            inventory.scanned |= former_scan
+            // `parity` alternates between consecutive scans.
+            let is_new_scan = former_scan
                 .is_none_or(|former| former.grant != scan.grant || former.parity != scan.parity);
+            inventory.scanned |= is_new_scan;
         }
         true
     }

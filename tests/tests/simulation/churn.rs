@@ -99,26 +99,29 @@ impl ChurnChecker {
 
     /// Records an arrival, or checks the invariant "Goodbye" for a departure.
     fn check_change(&mut self, node: &NodeId, change: &EphemeralChange) -> CheckResult {
-        let start = match change {
-            EphemeralChange::Arrive {
-                agent: EphemeralAgent { start, .. },
-                ..
-            } => {
+        match change {
+            EphemeralChange::Arrive { agent, .. } => {
+                let start = &agent.start;
                 *self
                     .arrivals
                     .entry((start.nonce.clone(), start.boot))
                     .or_default() += 1;
                 self.starts.insert(node.clone(), start.clone());
                 self.proofs.remove(node);
-                return Ok(());
+                Ok(())
             }
-            EphemeralChange::Excuse { start, .. } => start,
+            // The leader marks the node as silent, and goes on without it.
+            EphemeralChange::Excuse { start, .. } => self.check_goodbye(node, start),
+            // The leader deletes the node.
             EphemeralChange::Forget { start, .. } => {
                 self.proofs.remove(node);
-                start
+                self.check_goodbye(node, start)
             }
-        };
+        }
+    }
 
+    /// Checks that no later run of an agent than `start` is registered for the node.
+    fn check_goodbye(&self, node: &NodeId, start: &AgentStart) -> CheckResult {
         let registered = self.starts.get(node);
         let is_same_start = registered.is_some_and(|registered| {
             registered.nonce == start.nonce && registered.boot <= start.boot
@@ -153,7 +156,8 @@ impl ChurnChecker {
         snapshot: &Snapshot<'_>,
     ) -> CheckResult {
         let wave = &operation.steps[from];
-        if wave.kind != StepKind::Enable || operation.churn.is_none() {
+        let has_ephemeral_nodes = operation.churn.is_some();
+        if wave.kind != StepKind::Enable || !has_ephemeral_nodes {
             return Ok(());
         }
 

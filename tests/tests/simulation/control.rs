@@ -4,6 +4,10 @@
 //! Consensus is openraft's and is tested elsewhere. Here the log always works, but entries can
 //! arrive late, from a former leader, or based on an outdated state. This is harsher than Raft
 //! allows.
+//!
+//! Each agent has a stream (a *session*) to a member. It sends status reports, and receives its
+//! *spec*, the node's desired state. The member keeps the reports in its *inventory*, which is not
+//! replicated.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +43,7 @@ pub struct Member {
     /// How far its clock is ahead.
     pub ahead_ms: u64,
     pub sessions: BTreeMap<NodeId, ServerSession>,
-    /// The proposal that its planner waits for.
+    /// The id of the proposal with its last plan. It makes no new plan while that is outstanding.
     pub planning: Option<u64>,
     /// The agent start that each node's newest report comes from.
     pub reported_boots: BTreeMap<NodeId, u64>,
@@ -290,9 +294,15 @@ impl Member {
         } = report;
         let at = self.clock(now);
         if is_hello {
-            let opened =
-                self.inventory
-                    .open(sender.node.clone(), sender.boot, 0, Default::default(), at);
+            // The id of the agent's process, which the simulation does not model.
+            let instance = 0;
+            let opened = self.inventory.open(
+                sender.node.clone(),
+                sender.boot,
+                instance,
+                Default::default(),
+                at,
+            );
             let Ok((handle, _)) = opened else {
                 return false;
             };

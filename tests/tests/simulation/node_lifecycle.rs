@@ -1,7 +1,8 @@
 //! Checks the invariants of nodes that are held, leave, have left, or are not accepted.
 //!
 //! A node keeps its name when it is reinstalled, so the checks identify an *installation* by its
-//! nonce.
+//! nonce. A node is *held* while a person forbids changes on it. To *dispatch* a node is to tell
+//! it to act, by a new *spec* (desired state). Specs are numbered by a growing *generation*.
 //!
 //! - **Held** No operation dispatches a held node or any node of a held group. The agent of a held
 //!   node begins nothing.
@@ -97,6 +98,7 @@ impl LifecycleChecker {
                     self.nonces.insert(node.clone(), nonce.clone());
                 }
             }
+            // `cluster` is the state after the command, so this change has removed the node.
             Command::ChangeNode { node, change, .. } if !cluster.nodes.contains_key(node) => {
                 self.track_departure(node, change, snapshot)?;
             }
@@ -129,6 +131,8 @@ impl LifecycleChecker {
         // The proof is a text for people, which says whether nothing is left on the node.
         let was_empty =
             matches!(change, NodeChange::Forget { proof, .. } if proof.starts_with("nothing"));
+        // Skip a machine that was reinstalled or restored since: the proof was about its former
+        // state.
         if was_empty
             && let Some(machine) = snapshot.machines.get(node)
             && !machine.is_unaccepted

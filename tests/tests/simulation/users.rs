@@ -1,5 +1,7 @@
-//! What users do in the simulation: they request operations, abort them, and delete entities by
-//! hand.
+//! What users do in the simulation: they request operations, abort them, and delete plugin
+//! configurations (*entities*) directly in Kong.
+//!
+//! `member` is the index of the control plane's replica that gets the request.
 
 use std::collections::BTreeSet;
 

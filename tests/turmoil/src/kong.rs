@@ -66,7 +66,7 @@ impl Kong {
     }
 
     /// Checks that Kong could reload to `conf`: Kong runs, and `conf` lists every plugin that has
-    /// entities.
+    /// entities. A missing plugin is also recorded as a violation of I2.
     fn ensure_can_reload(&self, conf: &Conf) -> Result<(), Failure> {
         let mut world = lock(&self.world);
         let in_use = world.in_use();
@@ -200,6 +200,7 @@ impl Changes for Kong {
         self.preflight(wanted, how, &ConfigChecks::new()).await
     }
 
+    /// While Kong is down, edits kong.conf so that its next start loads `wanted`.
     async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
         self.preflight(wanted, Preflight::Parse, &ConfigChecks::new())
             .await?;
@@ -215,6 +216,7 @@ impl Changes for Kong {
         Ok(())
     }
 
+    /// Makes the running Kong load `wanted`, and rolls back to `before` if that cannot be verified.
     async fn enact(
         &self,
         wanted: &WantedPlugins,
@@ -263,7 +265,7 @@ impl Changes for Kong {
 
     async fn maintain_servers(&self) {}
 
-    /// A proof ends by itself after a moment.
+    /// Nothing to interrupt: the simulated verification takes at most 300 ms.
     fn give_up_proof(&self) {}
 
     async fn roll_back(&self, before: &WantedPlugins, _: Progress<'_>) -> Result<(), Failure> {

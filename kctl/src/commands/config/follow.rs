@@ -140,8 +140,8 @@ fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> Config
     revision
 }
 
-/// The last line after a revision that was not found harmful. `newest` is the one that Kong has
-/// now.
+/// Words the last line after a revision that was not found harmful. `newest` is the one that Kong
+/// has now.
 fn describe_result(
     revision: u32,
     own_revision: &ConfigRevisionView,

@@ -99,8 +99,13 @@ fn describe_heading(view: &OperationView) -> String {
     out
 }
 
-/// The NODES cell of a step: each node with its result, or only counts above `limit`.
+/// The NODES cell of a step: each node with its result, or only counts above `limit`. A step
+/// without nodes shows its summary instead.
 fn describe_nodes(step: &StepView, limit: usize) -> String {
+    if step.nodes.is_empty() && !step.summary.is_empty() {
+        return step.summary.clone();
+    }
+
     let nodes = sort_naturally(&step.nodes, |node| &node.node);
     let mut parts = Vec::new();
     if nodes.len() <= limit {
@@ -124,14 +129,10 @@ fn describe_nodes(step: &StepView, limit: usize) -> String {
     }
 
     // An operation that ended long ago keeps only the number of its successful nodes.
-    if step.forgotten > 0 && (!parts.is_empty() || step.summary.is_empty()) {
+    if step.forgotten > 0 {
         parts.push(format!("{} more without details", step.forgotten));
     }
-    if parts.is_empty() {
-        step.summary.clone()
-    } else {
-        parts.join(", ")
-    }
+    parts.join(", ")
 }
 
 /// A line for each wait; above `limit`, one for each reason, with the time and message of its first

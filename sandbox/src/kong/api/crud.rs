@@ -3,8 +3,11 @@
 //! A path names a collection (`/plugins`) or one entity (`/plugins/{key}`), possibly below a parent
 //! (`/services/{key}/plugins`). A *key* is an entity's id or its name.
 //!
-//! A write is validated by the Lua schemas first, and then stored. Kong's errors differ between
-//! these forms of a path, and the handlers copy the differences.
+//! This is part of kctl's imitation of Kong. Kong's errors differ between these forms of a path,
+//! and the handlers copy the differences.
+//!
+//! The Lua engine's `insert`, `update` and `upsert` only validate and complete an entity.
+//! [`Target::commit`] then stores it.
 
 use std::rc::Rc;
 

@@ -23,7 +23,8 @@ const EXIT_FATAL: i32 = 2;
 pub struct Worker<'a> {
     /// Its number among the workers of one reload, from 0.
     pub number: usize,
-    /// The master's cycle at the moment of the fork.
+    /// The configuration, Lua VM and listening sockets that the master had at the fork. nginx calls
+    /// this a cycle.
     pub cycle: &'a Cycle,
     /// The node's shared memory.
     pub shared: SharedMemory,
@@ -31,15 +32,6 @@ pub struct Worker<'a> {
     pub title: Option<&'a raw::Title>,
     /// Pid of the master.
     pub master: i32,
-}
-
-/// How serving ended.
-#[derive(Debug, PartialEq, Eq)]
-enum End {
-    /// QUIT: after the last request.
-    Drained,
-    /// TERM, or the drain took too long.
-    Stopped,
 }
 
 impl Worker<'_> {
@@ -61,7 +53,7 @@ impl Worker<'_> {
         };
         let end = LocalSet::new().block_on(&runtime, self.serve());
         match end {
-            Ok(_) => {
+            Ok(()) => {
                 log::write("notice", "exiting");
                 log::write("notice", "exit");
                 0
@@ -79,7 +71,7 @@ impl Worker<'_> {
         }
     }
 
-    async fn serve(&self) -> std::io::Result<End> {
+    async fn serve(&self) -> std::io::Result<()> {
         let mut quit = signal(SignalKind::quit())?;
         let mut term = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
@@ -114,9 +106,9 @@ impl Worker<'_> {
         tokio::pin!(servers);
         tokio::select! {
             // Ends early only when a socket breaks; the master will fork another.
-            () = &mut servers, if !self.cycle.listeners.is_empty() => return Ok(End::Stopped),
-            _ = term.recv() => return Ok(End::Stopped),
-            _ = interrupt.recv() => return Ok(End::Stopped),
+            () = &mut servers, if !self.cycle.listeners.is_empty() => return Ok(()),
+            _ = term.recv() => return Ok(()),
+            _ = interrupt.recv() => return Ok(()),
             _ = quit.recv() => {}
         }
 
@@ -132,9 +124,9 @@ impl Worker<'_> {
             node.tunnels.wait().await;
         };
         tokio::select! {
-            () = drained => Ok(End::Drained),
-            () = tokio::time::sleep(limit) => Ok(End::Stopped),
-            _ = term.recv() => Ok(End::Stopped),
+            () = drained => Ok(()),
+            () = tokio::time::sleep(limit) => Ok(()),
+            _ = term.recv() => Ok(()),
         }
     }
 }

@@ -28,7 +28,8 @@ struct SharedConfigRef {
 }
 
 /// Reads a plugin into an entry. Also returns the line of each field, for later error messages.
-/// An invalid field is added to `problems`, and reading continues without it.
+/// An invalid field is added to `problems`, and reading continues without it. `budget` limits how
+/// many values may be copied from shared configurations.
 pub(super) fn read(
     plugin: &PluginNode,
     header: &Header,
@@ -77,9 +78,10 @@ pub(super) fn read(
             }
             // The remaining known fields are references, such as `service`.
             _ => match scope_kind_of_field(name) {
-                Some(part) => entry
-                    .scope
-                    .set(part, read_reference(part, plugin, node, &path, problems)),
+                Some(scope_kind) => entry.scope.set(
+                    scope_kind,
+                    read_reference(scope_kind, plugin, node, &path, problems),
+                ),
                 None => report_unless_ignorable(name, node, &path, problems),
             },
         }
@@ -134,9 +136,14 @@ fn default_entry() -> Entry {
 /// a `name:` without a value.
 fn require_name(plugin: &PluginNode, problems: &mut DeckProblems) {
     let name = plugin.node.get("name");
-    if name.is_none_or(|name| name.is_null() && !name.is_missing()) {
+    if name.is_none_or(is_explicit_null) {
         problems.add_nameless_plugin(plugin.node.at, &plugin.path);
     }
+}
+
+/// Whether the file says `null`. A key without any value is null in YAML too, but does not count.
+fn is_explicit_null(node: &Node) -> bool {
+    node.is_null() && !node.is_missing()
 }
 
 /// Attaches the lines of the configuration's values, even if the plugin has only `_config`.
@@ -203,13 +210,13 @@ fn read_enabled(node: &Node, path: &str, problems: &mut DeckProblems) -> bool {
 
 /// A name or an id, as text or as `{id: …}`, which the Admin API and Terraform use.
 fn read_reference(
-    part: ScopeKind,
+    scope_kind: ScopeKind,
     plugin: &PluginNode,
     node: &Node,
     path: &str,
     problems: &mut DeckProblems,
 ) -> Option<String> {
-    let name = known::name_field(part);
+    let name = known::name_field(scope_kind);
     let reference = if !node.is_map() {
         field::read_text(node, path, problems)?
     } else if let Some(value) = node.get(name).or_else(|| node.get("id")) {
@@ -217,7 +224,7 @@ fn read_reference(
     } else if let Some(value) = node.get("custom_id") {
         by_custom_id(&field::read_text(value, path, problems)?)
     } else {
-        let hint = format!("write {}: NAME", part.as_str());
+        let hint = format!("write {}: NAME", scope_kind.as_str());
         problems.add(
             FIELD_INVALID,
             node.at,
@@ -230,13 +237,13 @@ fn read_reference(
 
     // A plugin may name the entity that it is nested in, but no other one of that kind.
     if let Some(parent) = plugin.parent
-        && parent.scope_kind == part
+        && parent.scope_kind == scope_kind
         && !parent.is_referenced_by(&reference)
     {
         let parent = parent.reference();
         let message = format!(
             "the plugin is nested in the {} {parent}, but names {reference}",
-            part.display_name()
+            scope_kind.display_name()
         );
         problems.add(
             FIELD_INVALID,

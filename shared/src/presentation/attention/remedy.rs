@@ -34,6 +34,14 @@ impl From<String> for Remedy {
     }
 }
 
+/// A fix that ends with a command, to which the names of the affected nodes are appended later.
+fn followed_by_nodes(text: &str) -> Remedy {
+    Remedy {
+        text: text.into(),
+        names_nodes: true,
+    }
+}
+
 /// The fix for a node whose agent does not report.
 pub fn for_silent_agent(node: &NodeView, code: &Code) -> &'static str {
     match code {
@@ -70,10 +78,7 @@ pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> 
 /// The fix for an operation that waits for `reason`.
 pub fn for_wait(reason: &Code, operation: &str) -> Remedy {
     match reason {
-        Code::NODE_HELD => Remedy {
-            text: "kctl node unhold".into(),
-            names_nodes: true,
-        },
+        Code::NODE_HELD => followed_by_nodes("kctl node unhold"),
         Code::CANARY_PAUSED | Code::WAVE_PAUSED => format!(
             "kctl operation promote {operation}, or roll back: kctl operation abort {operation}"
         )
@@ -128,19 +133,13 @@ pub fn for_condition(
             let lint = lint_command(&facts.kong_on_disk, &node.group);
             format!("do not restart or reload Kong yet; check the plugins: {lint}").into()
         }
-        Code::REPAIR_STOPPED => Remedy {
-            text: "fix the cause, then: kctl node reconcile".into(),
-            names_nodes: true,
-        },
+        Code::REPAIR_STOPPED => followed_by_nodes("fix the cause, then: kctl node reconcile"),
         // With two running copies of an agent there is nothing to approve.
         Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),
         Code::EPOCH_CHANGED
         | Code::NODE_ID_IN_USE
         | Code::NODE_DECOMMISSIONED
-        | Code::AGENT_ROLLED_BACK => Remedy {
-            text: "kctl node approve".into(),
-            names_nodes: true,
-        },
+        | Code::AGENT_ROLLED_BACK => followed_by_nodes("kctl node approve"),
         Code::CONFIG_DRIFT => format!(
             "{}; restore them: kctl group set {} --config-drift heal",
             SuggestedCommand::new("config history").group(&node.group),
@@ -153,7 +152,8 @@ pub fn for_condition(
     }
 }
 
-/// Whether to show the catalogue's advice for a condition, instead of suggesting the doctor.
+/// Whether to show the advice that `kctl explain` has for the code ([`Code::todo`]), instead of
+/// suggesting the doctor.
 fn has_fix_in_catalogue(code: &Code) -> bool {
     code.is_about(Topic::Configs)
         || matches!(

@@ -4,6 +4,9 @@
 //! A *grant* allows a node to act. It is the cluster's generation at that moment, so a new grant
 //! outdates all earlier reports. The *applier* is the one node that scans and deletes entities. A
 //! [`Mask`] is a bit set, and a [`Mutant`] is a bug that a test plants.
+//!
+//! An *entity* is a configuration of the plugin in Kong. A removal deletes the entities (`Detach`),
+//! unloads the plugin (`Disable`), and deletes its files (`Purge`).
 
 use super::{ApplyResult, Rejected, guard};
 use crate::cluster::{Applier, Cluster, Kind, NO_GRANT, Operation, Phase, StepKind, StepPhase};
@@ -24,7 +27,7 @@ pub(super) fn operation_at_step(
     Ok(operation.clone())
 }
 
-/// Requires that all earlier steps are over (I7), and that a removal has passed their barriers.
+/// Requires that all earlier steps are over, and that those on which a removal relies succeeded.
 fn ensure_in_order(setup: &Setup, operation: &Operation, step: usize) -> ApplyResult {
     if setup.has_mutant(Mutant::GuardOnlyAtPropose) {
         return Ok(());

@@ -6,6 +6,9 @@
 //! not hear is first excused as *silent*, and then forgotten. A *leftover* is a plugin that a node
 //! may have although its group does not.
 //!
+//! An operation *dispatches* a node by changing its desired state (its *spec*), and *settles* it
+//! once its report shows that state.
+//!
 //! A [`Mask`] is a bit set of nodes. `has_mutant` is true only in a test that plants that bug.
 
 use super::{Mutant, Setup};
@@ -83,6 +86,7 @@ pub struct Operation {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cluster {
     pub records: [Option<Record>; NODES],
+    /// Whether the group has the plugin, as of the last operation that ended.
     pub installed: bool,
     pub operation: Option<Operation>,
     /// The silent nodes that the last operation did not reach, as listed in its result.
@@ -190,6 +194,7 @@ impl Cluster {
             };
         }
 
+        // The plugin counts as installed until its removal ends, but a new node must not get it.
         let arrived_during_removal = self
             .running_removal()
             .is_some_and(|removal| has(removal.arrived, node));
@@ -315,14 +320,14 @@ impl Cluster {
             } => self.arrive(setup, node, start, has_plugin),
             Command::Register { node, start } => self.records[node].as_mut()?.start = start,
             Command::Excuse { node, start } => {
-                let record = self.depart(setup, node, start)?;
+                let record = self.leave_waves_if_same_run(setup, node, start)?;
                 self.records[node] = Some(Record {
                     silent: true,
                     ..record
                 });
             }
             Command::Forget { node, start } => {
-                self.depart(setup, node, start)?;
+                self.leave_waves_if_same_run(setup, node, start)?;
                 self.records[node] = None;
             }
             Command::ForgetLeftover { node, arrival } => {
@@ -358,7 +363,7 @@ impl Cluster {
             }
             Command::Finish { id } => self.finish(setup, id)?,
         }
-        self.refill(setup);
+        self.replace_lost_canary(setup);
         Some(())
     }
 
@@ -422,7 +427,12 @@ impl Cluster {
 
     /// Takes the node out of the remaining waves, and returns its record. Returns `None`, which
     /// rejects the command, if its agent has restarted or was replaced since `start`.
-    fn depart(&mut self, setup: &Setup, node: usize, start: Start) -> Option<Record> {
+    fn leave_waves_if_same_run(
+        &mut self,
+        setup: &Setup,
+        node: usize,
+        start: Start,
+    ) -> Option<Record> {
         let record = self.records[node]?;
         let is_same_run =
             record.start.installation == start.installation && record.start.boot <= start.boot;
@@ -446,7 +456,7 @@ impl Cluster {
     }
 
     /// Whether the current wave of an install has lost all its nodes.
-    fn has_empty_wave(&self, setup: &Setup) -> bool {
+    fn has_empty_install_wave(&self, setup: &Setup) -> bool {
         let Some(operation) = self.operation else {
             return false;
         };
@@ -466,12 +476,12 @@ impl Cluster {
 
     /// Whether an install must wait, because no node that is present has proved the release.
     fn lacks_proof(&self, setup: &Setup) -> bool {
-        self.has_empty_wave(setup) && !overlaps(self.verified(), self.present())
+        self.has_empty_install_wave(setup) && !overlaps(self.verified(), self.present())
     }
 
-    /// Moves a node into the first wave if that has become empty.
-    fn refill(&mut self, setup: &Setup) {
-        if !self.has_empty_wave(setup) || setup.has_mutant(Mutant::NoRefill) {
+    /// Moves a node from the last wave into the first, if the only node of that wave has gone.
+    fn replace_lost_canary(&mut self, setup: &Setup) {
+        if !self.has_empty_install_wave(setup) || setup.has_mutant(Mutant::NoRefill) {
             return;
         }
         if let Some(operation) = &mut self.operation

@@ -1,5 +1,8 @@
 //! Lists the events that leaders, users and faults can cause next in the model. Each kind of fault
 //! can happen only while the scenario's budget for it lasts.
+//!
+//! Sets of nodes are bit masks. `cluster.lock` is set while an operation runs. The *applier* is the
+//! node that deletes the plugin's configurations during a removal, under a lease.
 
 use super::Action;
 use crate::agent::accepts_entities;
@@ -18,6 +21,7 @@ pub(super) fn add_decisions(setup: &Setup, world: &World, actions: &mut Vec<Acti
         add_delayed(world, &command, actions);
         actions.push(Action::Propose(command));
     }
+    // A leader that was replaced, and does not know it, proposes from its outdated state.
     if budget.stale > 0
         && let Some(command) = world.stale_plan(setup)
     {
@@ -28,9 +32,12 @@ pub(super) fn add_decisions(setup: &Setup, world: &World, actions: &mut Vec<Acti
     if let Some(kind) = setup.requests.get(world.requests_made) {
         let steps = runbook::expand(setup, &world.cluster, *kind);
         let command = Command::Start { kind: *kind, steps };
-        let can_start =
-            world.cluster.lock.is_none() && world.cluster.installed == (*kind == Kind::Remove);
-        if can_start {
+        let is_idle = world.cluster.lock.is_none();
+        let changes_something = match kind {
+            Kind::Install => !world.cluster.installed,
+            Kind::Remove => world.cluster.installed,
+        };
+        if is_idle && changes_something {
             add_delayed(world, &command, actions);
             actions.push(Action::Request(command));
         }
@@ -85,6 +92,7 @@ pub(super) fn add_faults(world: &World, node: usize, actions: &mut Vec<Action>) 
     if budget.silences > 0 && is_registered && machine.has_lease && in_operation {
         actions.push(Action::Silence(node));
     }
+    // The agent's check after a reload may fail although Kong has reloaded as wanted.
     if budget.failed_proofs > 0
         && let Activity::Reloading(wanted) = machine.activity
         && machine.kong.pending_reload.is_none()
@@ -107,7 +115,7 @@ pub(super) fn add_faults(world: &World, node: usize, actions: &mut Vec<Action>) 
     if budget.leaves > 0 && is_registered && in_operation && !is_last_admin {
         actions.push(Action::Leave(node));
     }
-    // Users configure nothing through a leaving node.
+    // A user configures the plugin again, through any node that is not leaving.
     if budget.recreations > 0
         && has(cluster.staying(), node)
         && in_operation

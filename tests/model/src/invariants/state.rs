@@ -8,6 +8,9 @@
 //!
 //! A check returns nothing: it records each violation in the world's [`History`]. An *entity* is a
 //! configuration of the plugin in Kong, and a removal has *detached* once it has deleted them all.
+//!
+//! Sets of nodes are bit masks: `staying` has the registered nodes that are not leaving, `admins`
+//! those with an Admin API, and `setup.members` those that were there from the start.
 
 use super::{History, Invariant, has_detached_once, latest_operation};
 use crate::agent::Effect;
@@ -70,6 +73,7 @@ fn may_unlist(
     operation: &Operation,
     node: usize,
 ) -> bool {
+    // An install drops the plugin only if it is rolled back.
     if operation.kind == Kind::Install {
         return matches!(
             operation.phase,
@@ -97,6 +101,7 @@ fn may_delete_files(world: &World, cluster: &Cluster, operation: &Operation, nod
     if operation.kind == Kind::Install {
         return operation.phase != Phase::Succeeded;
     }
+    // A removal must have reached its last step, and no other node may still run the plugin.
     let mut others = nodes(cluster.staying()).filter(|n| *n != node);
     operation.is_irreversible() && others.all(|n| !world.machines[n].kong.runs_plugin())
 }

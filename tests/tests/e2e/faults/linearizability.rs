@@ -24,6 +24,8 @@ const CLIENTS: u64 = 6;
 const MIN_TRIES: u64 = 100;
 /// Minimum number of answered calls of each client. On a busy machine most tries find no leader.
 const MIN_ANSWERS: u64 = 20;
+/// Log entries between two snapshots.
+const SNAPSHOT_EVERY: u64 = 50;
 const PLUGINS: u64 = 3;
 const NODES: u64 = 3;
 /// The process number of the reads that end a history. No client reaches this number.
@@ -47,7 +49,8 @@ impl Recorder {
     }
 }
 
-/// Picks a call: mostly a write or a read of a node's boot counter, otherwise one about a plugin.
+/// Picks a call. Of ten, four write a node's boot counter and three read it. One starts an
+/// operation, which locks a plugin; one registers a release; and one reads who holds the lock.
 fn random_call(rng: &mut SeededRng, unique_id: &str) -> Call {
     let node = |rng: &mut SeededRng| format!("n{}", rng.below(NODES)).parse().unwrap();
     let plugin = |rng: &mut SeededRng| format!("p{}", rng.below(PLUGINS)).parse().unwrap();
@@ -181,7 +184,7 @@ async fn restart_random_members(
 async fn record_history(seed: u64) -> Vec<Event> {
     let dir = TempDir::new().unwrap();
     let mut rng = SeededRng(seed);
-    let mut members = Members::new(dir.path(), &Members::free_addresses(3), 50);
+    let mut members = Members::new(dir.path(), &Members::free_addresses(3), SNAPSHOT_EVERY);
     members.start_all().await.unwrap();
     members.leader().await;
 

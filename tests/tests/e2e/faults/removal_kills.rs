@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 const NAME: &str = "tough";
+const MEMBERS: usize = 3;
 const NODES: usize = 8;
 /// The longest wait before a kill.
 const MAX_KILL_DELAY_MS: u64 = 900;
@@ -143,7 +144,7 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
          'test(/^faults::removal_kills::/)'"
     );
     println!("{replay_command}");
-    let cluster = Cluster::start(3, NODES);
+    let cluster = Cluster::start(MEMBERS, NODES);
     let source = plugins::working(cluster.temp(), NAME, "1.0.0");
     let releases: [Files; 1] = [plugins::files(&source, NAME)];
     let check_count = AtomicUsize::new(0);

@@ -11,6 +11,8 @@
 //!
 //! `Enact` reloads a running Kong, and `Arrange` edits kong.conf for one that is down. `Drain` and
 //! `Undrain` run the *hooks* that take the node out of its load balancer and bring it back.
+//! `Confirm` records that Kong has started with an arranged list. A *placement* is a release with
+//! its install method, and a plugin is *tainted* if Kong may have loaded damaged files of it.
 //!
 //! Each seed gives one history. A failure prints its seed, and `KCTL_SEED=N` runs only that one.
 
@@ -71,6 +73,15 @@ enum Outcome {
     Failure,
 }
 
+/// What a new spec asks for.
+#[derive(Clone, Copy, PartialEq)]
+enum SpecRequest {
+    Preflight,
+    Enable,
+    FilesOnly,
+    Remove,
+}
+
 /// The ways in which a reload fails.
 #[derive(Clone, Copy)]
 enum ReloadFailure {
@@ -113,7 +124,9 @@ impl Node {
         observed.kong.conf_plugins = Some(names(&["bundled", FOREIGN]));
         observed.kong.prepared_plugins = observed.kong.conf_plugins.clone();
         observed.kong.loaded = Some(BTreeMap::from([(FOREIGN.to_owned(), None)]));
-        let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, 0);
+        let epoch = 1;
+        let generation = 0;
+        let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), epoch, generation);
         let rng = StdRng::seed_from_u64(seed);
         Self {
             rng,
@@ -147,26 +160,26 @@ impl Node {
             grant: self.new_grant(),
             ..PluginSpec::default()
         };
-        match self.rng.random_range(0..4) {
-            // The spec asks for a preflight of the release.
-            0 => {
+        let request = match self.rng.random_range(0..4) {
+            0 => SpecRequest::Preflight,
+            1 => SpecRequest::Enable,
+            2 => SpecRequest::FilesOnly,
+            _ => SpecRequest::Remove,
+        };
+        match request {
+            SpecRequest::Preflight => {
                 spec.preflight = Some(wanted.clone());
                 spec.boot = self.rng.random_bool(0.5);
             }
-            // It enables the release.
-            1 => spec.enabled = Some(wanted.clone()),
-            // It asks only for the release's files.
-            2 => {}
-            // It removes the plugin.
-            _ => {
-                self.spec.plugins.insert(plugin(name), spec);
-                return;
-            }
+            SpecRequest::Enable => spec.enabled = Some(wanted.clone()),
+            SpecRequest::FilesOnly | SpecRequest::Remove => {}
         }
-        spec.staged.insert(wanted);
-        // An upgrade keeps the former release.
-        spec.staged
-            .extend(self.observed.proven.listed.get(&plugin(name)).cloned());
+        if request != SpecRequest::Remove {
+            // The node needs the files of the release, and in an upgrade also those of the former.
+            spec.staged.insert(wanted);
+            spec.staged
+                .extend(self.observed.proven.listed.get(&plugin(name)).cloned());
+        }
         self.spec.plugins.insert(plugin(name), spec);
     }
 
@@ -563,7 +576,14 @@ impl Node {
             let stays_listed = self.is_in_conf(&plugin) && !wanted.unlisted.contains(&plugin);
             stays_listed || wanted.listed.contains_key(&plugin)
         });
-        let kind_of_failure = match self.rng.random_range(if is_accepted { 0..4 } else { 3..4 }) {
+        let any_failure = 0..4;
+        let only_must_wait = 3..4;
+        let choices = if is_accepted {
+            any_failure
+        } else {
+            only_must_wait
+        };
+        let kind_of_failure = match self.rng.random_range(choices) {
             0 => ReloadFailure::AgentKilledAfterEdit,
             1 => ReloadFailure::RejectedBeforeReload,
             2 => ReloadFailure::ProofFailsAfterReload,
@@ -742,10 +762,8 @@ fn missing_plugins_in_use_are_always_listed_together() {
 
     // Their shared reload fails, which is not final yet.
     let plugins = run_until_reload(&mut node, &names);
-    assert!(
-        !node.attempts.give_up(&plugins, &injected_failure()),
-        "each is to be tried by itself"
-    );
+    let is_final = node.attempts.give_up(&plugins, &injected_failure());
+    assert!(!is_final, "each is to be tried by itself");
 
     // If one of them is waiting for a retry, the other neither waits for it nor goes without it.
     let (alpha, grant) = plugins.iter().next().unwrap();
@@ -758,10 +776,8 @@ fn missing_plugins_in_use_are_always_listed_together() {
     let retried_plugins = run_until_reload(&mut node, &names);
 
     // The second failure is final for both.
-    assert!(
-        node.attempts.give_up(&retried_plugins, &injected_failure()),
-        "they cannot be parted any further"
-    );
+    let is_final = node.attempts.give_up(&retried_plugins, &injected_failure());
+    assert!(is_final, "they cannot be parted any further");
     for (name, grant) in &retried_plugins {
         assert_eq!(
             node.attempts.failure(name, *grant),

@@ -44,7 +44,9 @@ impl NetworkCluster {
     /// network namespaces.
     pub fn start(encryption: Encryption) -> Option<Self> {
         let encrypted = encryption == Encryption::On;
-        let hosts = match Hosts::new(WORKSTATION) {
+        // The workstation has the highest number.
+        let host_count = WORKSTATION;
+        let hosts = match Hosts::new(host_count) {
             Ok(hosts) => hosts,
             Err(why) => {
                 skip(why);
@@ -66,7 +68,7 @@ impl NetworkCluster {
             dir,
             encrypted,
         };
-        // Under this name, kctl is the stand-in.
+        // Under this name, kctl acts as the stand-in, its imitation of Kong.
         std::os::unix::fs::symlink(kctl_binary(), net.path("kong")).unwrap();
         fs::create_dir(net.path("datastore")).unwrap();
 

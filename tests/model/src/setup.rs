@@ -1,5 +1,14 @@
 //! Describes one run of the model checker: the initial state, the number of faults of each kind,
 //! the states to reach, and the planted bug.
+//!
+//! The leader sends each node its desired state (*spec*) with a *grant*, a permission to act. In a
+//! removal, one node, the *applier*, scans Kong for the plugin's configurations (*entities*) and
+//! deletes them under a lease. A removal has three checkpoints:
+//!
+//! 1. The *detach barrier*: no entity is left.
+//! 2. The *fence*: the nodes with an Admin API have dropped the plugin, so no entity can appear,
+//!    and a scan has found none since.
+//! 3. The *unload barrier*: no node runs the plugin. After it, the removal cannot be aborted.
 
 use crate::cluster::Kind;
 use crate::mask::Mask;
@@ -79,7 +88,7 @@ pub enum Goal {
     RecreatedThenDone,
     /// A node joined while the plugin was being disabled, and the removal still succeeded.
     JoinedThenDone,
-    /// A node left, with proof or attested, and the operation still ended.
+    /// A node left, on request or because it was destroyed, and the operation still ended.
     LeftThenInstalled,
     LeftThenDone,
     LeftThenCompensated,
@@ -115,7 +124,8 @@ pub enum Mutant {
     AppliedCountsAsVerified,
     /// Files are deleted while old workers need them.
     OldWorkersIgnored,
-    /// An agent accepts the spec before its current one.
+    /// An agent accepts the spec before its current one. In this name and the next, "fence" means
+    /// the agent's check against outdated specs.
     FenceOffByOne,
     /// A restarted agent accepts any spec.
     FenceForgotten,

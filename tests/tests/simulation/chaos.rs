@@ -4,7 +4,7 @@
 //! A *member* is a replica of the control plane, and a *deposed* leader is one that was replaced
 //! but has not noticed. An *entity* is a plugin configuration in Kong.
 //!
-//! [`World::random_event`] draws one event. The width of its range in the `match` is its weight.
+//! [`World::random_event`] draws one event by the weights in [`EVENT_WEIGHTS`].
 //! Adding or reordering a random draw changes every schedule, including those of the recorded
 //! seeds.
 
@@ -43,7 +43,73 @@ const DUPLICATE_SPEC_CHANCE: f64 = 0.1;
 const LOSE_MESSAGES_CHANCE: f64 = 0.5;
 const BREAK_RELEASE_CHANCE: f64 = 0.3;
 
-/// Faults that must happen in a large number of schedules; otherwise the test proves nothing.
+#[derive(Clone, Copy)]
+enum Event {
+    RunAgent,
+    Maintain,
+    DeliverToMember,
+    DeliverToAgent,
+    Plan,
+    Commit,
+    RequestOrAbort,
+    CatchUpMember,
+    EndOldWorkers,
+    CreateEntity,
+    InjectFault,
+}
+
+/// How many of 1,000 events are of each kind.
+const EVENT_WEIGHTS: [(Event, i32); 11] = [
+    (Event::RunAgent, 315),
+    (Event::Maintain, 15),
+    (Event::DeliverToMember, 230),
+    (Event::DeliverToAgent, 170),
+    (Event::Plan, 110),
+    (Event::Commit, 90),
+    (Event::RequestOrAbort, 25),
+    (Event::CatchUpMember, 10),
+    (Event::EndOldWorkers, 5),
+    (Event::CreateEntity, 7),
+    (Event::InjectFault, 23),
+];
+
+/// A fault, or the end of one.
+#[derive(Clone, Copy)]
+enum Disruption {
+    CutStream,
+    Partition,
+    HealPartitions,
+    ReplaceLeader(LeaderLoss),
+    RetireDeposedLeaders,
+    LoseProposal,
+    KillAgent,
+    JoinNode,
+    CreateEntity,
+    ShiftClock,
+    StopOrStartKong,
+    StartKongsAndMaybeBreakRelease,
+    DeleteEntity,
+}
+
+const DISRUPTION_WEIGHTS: [(Disruption, i32); 14] = [
+    (Disruption::CutStream, 1),
+    (Disruption::Partition, 1),
+    (Disruption::HealPartitions, 2),
+    (Disruption::ReplaceLeader(LeaderLoss::Crashed), 1),
+    (Disruption::ReplaceLeader(LeaderLoss::Deposed), 1),
+    (Disruption::RetireDeposedLeaders, 1),
+    (Disruption::LoseProposal, 1),
+    (Disruption::KillAgent, 2),
+    (Disruption::JoinNode, 1),
+    (Disruption::CreateEntity, 2),
+    (Disruption::ShiftClock, 1),
+    (Disruption::StopOrStartKong, 1),
+    (Disruption::StartKongsAndMaybeBreakRelease, 1),
+    (Disruption::DeleteEntity, 1),
+];
+
+/// Names of counters that the simulation's modules raise with [`World::count`]. Each must be raised
+/// in a large number of schedules; otherwise the test proves nothing.
 pub const REQUIRED_FAULTS: [&str; 53] = [
     "stream cut",
     "spec duplicated",
@@ -114,6 +180,19 @@ impl World {
         self.nodes.keys().nth(index).cloned().unwrap()
     }
 
+    /// Draws one of `choices`, each with a chance in proportion to its weight.
+    fn draw_by_weight<T: Copy>(&mut self, choices: &[(T, i32)]) -> T {
+        let total: i32 = choices.iter().map(|(_, weight)| weight).sum();
+        let mut ticket = self.rng.random_range(0..total);
+        for &(choice, weight) in choices {
+            if ticket < weight {
+                return choice;
+            }
+            ticket -= weight;
+        }
+        unreachable!("the ticket is below the sum of the weights")
+    }
+
     /// Advances the clock, and lets one random thing happen.
     pub fn random_event(&mut self) -> Result<(), Violation> {
         self.events += 1;
@@ -143,29 +222,29 @@ impl World {
             }
         }
 
-        match self.rng.random_range(0..1000) {
-            0..315 => self.run_random_agent()?,
-            315..330 => {
+        match self.draw_by_weight(&EVENT_WEIGHTS) {
+            Event::RunAgent => self.run_random_agent()?,
+            Event::Maintain => {
                 let member = self.random_acting_leader();
                 self.random_maintenance(member)?;
             }
-            330..560 => self.deliver_some_to_member(),
-            560..730 => self.deliver_one_to_agent(),
-            730..840 => {
+            Event::DeliverToMember => self.deliver_some_to_member(),
+            Event::DeliverToAgent => self.deliver_one_to_agent(),
+            Event::Plan => {
                 let member = self.random_acting_leader();
                 self.plan(member)?;
                 self.send_specs(member);
             }
-            840..930 if !self.proposals.is_empty() => self.commit_random_proposal()?,
-            930..955 => self.request_or_abort(),
-            955..965 => {
+            Event::Commit if self.proposals.is_empty() => {}
+            Event::Commit => self.commit_random_proposal()?,
+            Event::RequestOrAbort => self.request_or_abort(),
+            Event::CatchUpMember => {
                 let member = self.random_member();
                 self.members[member].catch_up(&self.log);
             }
-            965..970 => self.end_oldest_workers(),
-            970..977 => self.create_entity(),
-            977.. => self.inject_fault()?,
-            _ => {}
+            Event::EndOldWorkers => self.end_oldest_workers(),
+            Event::CreateEntity => self.create_entity(),
+            Event::InjectFault => self.inject_fault()?,
         }
         Ok(())
     }
@@ -293,37 +372,36 @@ impl World {
         }
     }
 
-    /// Draws one fault, or the end of one. An arm with two numbers is twice as likely.
     fn inject_fault(&mut self) -> Result<(), Violation> {
         let id = self.random_node();
-        match self.rng.random_range(0..17) {
-            0 => self.cut_stream(&id),
-            1 => self.partition_from_random_member(id),
-            2 | 3 => self.partitions.clear(),
-            4 => self.elect(LeaderLoss::Crashed)?,
-            5 => self.elect(LeaderLoss::Deposed)?,
-            6 => self.retire_deposed_leaders(),
-            7 if !self.proposals.is_empty() => {
+        match self.draw_by_weight(&DISRUPTION_WEIGHTS) {
+            Disruption::CutStream => self.cut_stream(&id),
+            Disruption::Partition => self.partition_from_random_member(id),
+            Disruption::HealPartitions => self.partitions.clear(),
+            Disruption::ReplaceLeader(loss) => self.elect(loss)?,
+            Disruption::RetireDeposedLeaders => self.retire_deposed_leaders(),
+            Disruption::LoseProposal if self.proposals.is_empty() => {}
+            Disruption::LoseProposal => {
                 self.count("proposal lost");
                 let index = self.rng.random_range(0..self.proposals.len());
                 self.lose_proposal(index);
             }
-            8 | 9 => self.kill_and_restart_agent(&id),
-            10 if self.nodes.len() < MAX_NODES => {
+            Disruption::KillAgent => self.kill_and_restart_agent(&id),
+            Disruption::JoinNode if self.nodes.len() >= MAX_NODES => {}
+            Disruption::JoinNode => {
                 self.count("node joined");
                 self.join();
             }
-            11 | 12 => self.create_entity(),
-            13 => self.shift_random_clock(),
-            14 => self.stop_or_start_kong(&id),
-            15 => {
+            Disruption::CreateEntity => self.create_entity(),
+            Disruption::ShiftClock => self.shift_random_clock(),
+            Disruption::StopOrStartKong => self.stop_or_start_kong(&id),
+            Disruption::StartKongsAndMaybeBreakRelease => {
                 self.start_stopped_kongs();
                 if self.rng.random_bool(BREAK_RELEASE_CHANCE) {
                     self.break_release(&id);
                 }
             }
-            16 => self.delete_entity_or_its_route(),
-            _ => {}
+            Disruption::DeleteEntity => self.delete_entity_or_its_route(),
         }
         Ok(())
     }
@@ -454,7 +532,7 @@ impl World {
         }
     }
 
-    /// Makes another member the leader. It must reach the same state from the same log (I10).
+    /// Makes another member the leader. Checks invariant I10: the same log gives the same state.
     fn elect(&mut self, loss: LeaderLoss) -> Result<(), Violation> {
         let former = self.leader;
         match loss {

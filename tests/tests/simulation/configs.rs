@@ -199,9 +199,10 @@ impl ConfigStore {
         })
     }
 
-    /// Notes that something other than a revision has changed or deleted the entity. Without the
-    /// group's `configs`, the change only excuses a missing entity (C3), and agents may overwrite
-    /// it.
+    /// Notes that something other than a revision has changed or deleted the entity.
+    ///
+    /// C3 then no longer expects the entity in Kong. If the caller passes the group's `configs` and
+    /// their newest revision is applied, C2 also forbids overwriting the change for that revision.
     pub fn note_drift(&mut self, id: &str, configs: Option<&Configs>) {
         self.drift_since_set.insert(id.to_owned());
         if let Some(newest) = configs
@@ -223,7 +224,8 @@ impl World {
         if !self.nodes.values().any(|node| node.machine.has_admin_api) {
             return None;
         }
-        if newest.applied.is_none() {
+        // Once a revision is applied, `applied` holds the configurations that Kong has refused.
+        let Some(refused) = &newest.applied else {
             let node = record.configs.applier.as_ref().map(|(node, _)| node);
             let process = node.and_then(|node| self.nodes.get(node)?.agent.process.as_ref());
             let report = process.and_then(|process| process.configs.report.as_ref());
@@ -231,8 +233,8 @@ impl World {
                 "revision {} is not applied by {node:?}, which reports {report:?}",
                 newest.number
             ));
-        }
-        // Once the revision is applied, drift may stay unless the group heals it.
+        };
+        // After that, drift may stay unless the group heals it.
         if !record.configs.heal {
             return None;
         }
@@ -240,7 +242,6 @@ impl World {
         let except = suspended_plugins(&self.cluster, record);
         let set = &self.config_store.sets[&newest.set];
         let differences = self.config_store.differences(&self.entities, set, &except);
-        let refused = newest.applied.as_ref()?;
         let (id, _) = differences
             .into_iter()
             .find(|(id, _)| !refused.contains_key(id))?;

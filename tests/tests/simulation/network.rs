@@ -5,7 +5,9 @@
 //! can break anywhere. Across streams they can be late, repeated and reordered.
 //!
 //! A member is identified by its index (`to`), and a stream by its `session` number. A *deposed*
-//! leader was replaced but still acts as one. A [`Fence`] is the epoch and generation of a spec.
+//! leader was replaced but still acts as one. A *spec* is a node's desired state, and its [`Fence`]
+//! is its version: a newer spec has a greater one. A machine is *unaccepted* after it was
+//! reinstalled or set back to an older state, until the cluster accepts it again.
 
 use std::collections::VecDeque;
 
@@ -183,16 +185,16 @@ impl World {
         let sender = stream.sender.clone();
         let node = self.nodes.get(&sender.node);
         let is_current_stream = node.is_some_and(|node| node.has_session(session));
-        // A deposed leader refuses an agent whose spec is newer than its own state. That check
-        // fails for an agent with an outdated spec or none, so only the real leader may accept
-        // those.
-        let needs_leader =
+        // A deposed leader normally refuses agents, because their specs are newer than its state.
+        // It cannot notice that with an outdated spec or none, so the simulation lets only the real
+        // leader accept such an agent.
+        let needs_real_leader =
             node.is_some_and(|node| node.machine.is_unaccepted || node.agent.ledger.spec.is_none());
         if !is_current_stream {
             self.count("late message of a former stream");
         }
         let member = &mut self.members[to];
-        if !member.leads || (needs_leader && to != self.leader) {
+        if !member.leads || (needs_real_leader && to != self.leader) {
             return self.close_stream(session);
         }
 
@@ -241,7 +243,7 @@ impl World {
             return self.close_stream(sender.session);
         }
 
-        // Only the agent of a pod, an ephemeral node, has an arrival.
+        // `arrival` decides whether a pod may take its node's name. It is `None` for other nodes.
         match member.arrival(sender, &report.status, fence.generation, self.now) {
             Some(Arrival::New(command)) => self.register(to, *command, report),
             Some(Arrival::Clone(_)) => {
@@ -292,13 +294,14 @@ impl World {
         let sender = report.sender.clone();
         let member = &mut self.members[to];
         let is_accepted = member.leads && member.accept_report(report, self.now);
-        let needs_leader = is_pod(&sender.node)
+        let needs_real_leader = is_pod(&sender.node)
             || self
                 .nodes
                 .get(&sender.node)
                 .is_some_and(|node| node.machine.is_unaccepted);
+        let is_wrong_member = needs_real_leader && to != self.leader;
         match self.streams.get_mut(&sender.session) {
-            Some(stream) if is_accepted && (!needs_leader || to == self.leader) => {
+            Some(stream) if is_accepted && !is_wrong_member => {
                 stream.blocked = false;
                 self.mark_accepted(&sender, to);
             }

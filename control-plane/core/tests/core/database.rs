@@ -13,13 +13,15 @@ use kctl_shared::timeline::{Counts, Slice, Timeline};
 use crate::world::World;
 
 const NODES: usize = 4;
-/// Longer than the bake, and than a Kong may be unready.
+/// How long a wave of nodes must stay healthy before the next one begins.
+const BAKE_MS: u64 = 5_000;
+/// Longer than [`BAKE_MS`], and longer than a Kong may be unready before its node fails.
 const OUTAGE_MS: u64 = 30_000;
 
 fn start_install(policy: Policy) -> World {
     let mut world = World::new(1, NODES);
     world.policy = Policy {
-        bake_ms: 5_000,
+        bake_ms: BAKE_MS,
         ..policy
     };
     world.install("1.0.0");
@@ -100,6 +102,7 @@ fn a_kong_that_stays_unready_after_the_outage_fails_after_the_usual_time() {
     }
     run_without_database(&mut world);
 
+    // The outage does not count as time in which Kong was unready, so no node fails at once.
     world.restore_database();
     world.run(2);
     assert_eq!(world.phase(), Phase::Progressing);

@@ -4,6 +4,9 @@
 //!
 //! In the fixture [`Pods`], `end` makes a pod say goodbye, while `silence` only stops its reports.
 //! A *machine* is a permanent node. A *leftover* is a removed plugin that a node still has.
+//!
+//! A pod *vanishes* if it ends unexpectedly after it was told to load the release. An operation
+//! continues without an *excused* node, and then ends as *partial*.
 
 use std::collections::BTreeSet;
 
@@ -302,6 +305,8 @@ fn a_late_goodbye_removes_no_later_start() {
 
 #[test]
 fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease() {
+    // `Arrival::New` gives the name to the new agent. `Clone` refuses it because the former agent
+    // is connected, and `Early` because that agent may still hold a lease.
     let mut pods = Pods::new(&["a", "b"]);
     pods.add_machine("machine");
     pods.apply_as_person(Command::SetConfigs {

@@ -7,6 +7,9 @@
 //!
 //! A *peer* is a node that the changed one is compared with. A *watch* is the time for which a wave
 //! waits for traffic. A timeline is a list of *slices*, each with the counts of a short time.
+//!
+//! A finding is *clear* if the change has surely caused the harm, which stops the rollout. A
+//! *suspected* finding only extends the watch.
 
 use std::ops::Range;
 
@@ -32,15 +35,15 @@ const COLD_CACHE_LATENCY_MS: f64 = 300.0;
 /// Above this mean, a normal distribution stands in for Poisson's.
 const MAX_EXACT_POISSON_MEAN: f64 = 30.0;
 
-/// What requests get: the shares of 4xx and 5xx, and their latency.
+/// How well requests are served: the shares of 4xx and 5xx, and their latency.
 #[derive(Clone, Copy, Debug, Default)]
-struct Service {
+struct ServiceQuality {
     client_errors: f64,
     server_errors: f64,
     latency_ms: f64,
 }
 
-impl Service {
+impl ServiceQuality {
     /// Adds the errors and latency of an independent cause.
     fn plus(self, more: Self) -> Self {
         Self {
@@ -51,24 +54,24 @@ impl Service {
     }
 }
 
-fn with_5xx(share: f64) -> Service {
-    Service {
+fn with_5xx(share: f64) -> ServiceQuality {
+    ServiceQuality {
         server_errors: share,
-        ..Service::default()
+        ..ServiceQuality::default()
     }
 }
 
-fn with_4xx(share: f64) -> Service {
-    Service {
+fn with_4xx(share: f64) -> ServiceQuality {
+    ServiceQuality {
         client_errors: share,
-        ..Service::default()
+        ..ServiceQuality::default()
     }
 }
 
-fn with_latency(latency_ms: f64) -> Service {
-    Service {
+fn with_latency(latency_ms: f64) -> ServiceQuality {
+    ServiceQuality {
         latency_ms,
-        ..Service::default()
+        ..ServiceQuality::default()
     }
 }
 
@@ -98,7 +101,7 @@ fn poisson(rng: &mut SmallRng, mean: f64) -> u64 {
 /// Errors or latency that an upstream or a wave of bots adds on all nodes.
 #[derive(Debug, Default)]
 struct Trouble {
-    effect: Service,
+    effect: ServiceQuality,
     during_ms: Range<u64>,
 }
 
@@ -106,10 +109,10 @@ struct Trouble {
 struct Scenario {
     /// Requests a second on each node.
     rates: [f64; NODES],
-    usual: Service,
+    usual: ServiceQuality,
     websockets: u64,
     /// What the release adds.
-    release: Service,
+    release: ServiceQuality,
     /// For how long after a reload the caches are cold.
     cold_ms: u64,
     /// For how long after a reload the new workers keep the agent waiting.
@@ -125,13 +128,13 @@ impl Scenario {
         let imbalance = pick(rng, &[1.0, 1.0, 10.0]);
         rates[pick(rng, &[0, 1, 2])] *= imbalance;
 
-        let usual = Service {
+        let usual = ServiceQuality {
             client_errors: pick(rng, &[0.0, 0.02, 0.33]),
             server_errors: pick(rng, &[0.0, 0.001, 0.02]),
             latency_ms: pick(rng, &[2.0, 20.0, 200.0]),
         };
         let effect = match pick(rng, &[0, 1, 2, 3]) {
-            0 => Service::default(),
+            0 => ServiceQuality::default(),
             1 => with_5xx(pick(rng, &[0.1, 0.5, 1.0])),
             2 => with_latency(pick(rng, &[300.0, 1_000.0, 3_000.0])),
             _ => with_4xx(pick(rng, &[0.2, 0.6])),
@@ -151,7 +154,7 @@ impl Scenario {
             rates,
             usual,
             websockets,
-            release: Service::default(),
+            release: ServiceQuality::default(),
             cold_ms,
             start_ms,
             trouble,
@@ -160,7 +163,7 @@ impl Scenario {
 
     /// What requests get at `now` on a node that has run the release for `release_age_ms`, if at
     /// all.
-    fn service_at(&self, now: u64, release_age_ms: Option<u64>) -> Service {
+    fn service_at(&self, now: u64, release_age_ms: Option<u64>) -> ServiceQuality {
         let mut service = self.usual;
         if self.trouble.during_ms.contains(&now) {
             service = service.plus(self.trouble.effect);
@@ -263,7 +266,8 @@ impl Rollout {
         let has_second_wave_begun = self.reloaded_at[SECOND_WAVE[0]].is_some();
         let is_in_current_wave = node != CANARY || !has_second_wave_begun;
         let peers = candidates.choose(is_in_current_wave);
-        // Without peers, the leader fails no node of a passed wave for a rise.
+        // The canary has no peers once all nodes have changed. Its wave has passed by then, and the
+        // leader does not fail it for worse traffic that it cannot compare with another node's.
         if peers.is_empty() {
             return Vec::new();
         }
@@ -345,16 +349,16 @@ fn fewer_than_one_healthy_rollout_in_a_thousand_is_stopped() {
 struct HarmCase {
     /// Requests a second on each node.
     rate: f64,
-    usual: Service,
+    usual: ServiceQuality,
     /// What the release adds to the usual errors and latency.
-    release: Service,
+    release: ServiceQuality,
     /// The expected finding.
     harm: Harm,
 }
 
 #[test]
 fn harm_of_the_documented_size_is_found_99_times_in_100() {
-    let flawless = Service::default();
+    let flawless = ServiceQuality::default();
     let cases = [
         HarmCase {
             rate: 2.0,

@@ -6,6 +6,9 @@
 //!
 //! An *entity* is a configuration of the plugin in Kong. A *grant* identifies the applier's present
 //! task, and only a scan under that grant counts. A [`Mask`] is a bit set.
+//!
+//! A removal deletes the entities (`Detach`), unloads the plugin (`Disable`), and deletes its files
+//! (`Purge`). A *barrier* is the check that ends a step. A [`Mutant`] is a bug that a test plants.
 
 use super::{Next, Round};
 use crate::cluster::{NO_GRANT, Operation, Phase, Step, StepKind};
@@ -37,7 +40,9 @@ impl Round<'_> {
 
         let found = self.latest_scan(operation).map_or(EMPTY, |task| task.found);
         let is_after_detach = matches!(step.kind, StepKind::Disable | StepKind::Purge);
-        if !is_after_detach || found == EMPTY || operation.phase != Phase::Progressing {
+        let must_detach_again =
+            is_after_detach && found != EMPTY && operation.phase == Phase::Progressing;
+        if !must_detach_again {
             return Next::Continue;
         }
         let steps = runbook::detach_again(self.setup, self.cluster, operation);
@@ -62,7 +67,8 @@ impl Round<'_> {
 
         match operation.applier {
             Some(applier) if self.can_be_applier(applier.node) => {
-                if step.kind != StepKind::Reattach || !step.is_pending() {
+                let is_about_to_reattach = step.kind == StepKind::Reattach && step.is_pending();
+                if !is_about_to_reattach {
                     return Next::Continue;
                 }
                 // A former applier with a lease would delete the entities that are restored.
@@ -124,8 +130,10 @@ impl Round<'_> {
         })
     }
 
-    /// Whether a scan that began after the last verdict found no entity.
+    /// Whether a scan found no entity, and began after the leader recorded the latest result
+    /// (*verdict*) of a node. Until then, that node could still have accepted a new entity.
     pub(super) fn has_fresh_empty_scan(&self, operation: &Operation) -> bool {
+        // This planted bug only requires that the scan's result has arrived since that verdict.
         if self.setup.has_mutant(Mutant::FenceByArrival) && !self.inventory.scanned {
             return false;
         }

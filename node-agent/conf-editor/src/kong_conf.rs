@@ -144,10 +144,20 @@ impl KongConf {
             return format!("{key} = {value}");
         };
         let joined = entry.line.joined(&self.text);
-        let before = &joined[..entry.raw.start];
-        let behind = &joined[entry.raw.end..];
-        let blank: &[u8] = if before.ends_with(b"=") { b" " } else { b"" };
-        let line = [before, blank, &grammar::escape(value.as_bytes()), behind].concat();
+        let before_value = &joined[..entry.raw.start];
+        let after_value = &joined[entry.raw.end..];
+        let blank: &[u8] = if before_value.ends_with(b"=") {
+            b" "
+        } else {
+            b""
+        };
+        let line = [
+            before_value,
+            blank,
+            &grammar::escape(value.as_bytes()),
+            after_value,
+        ]
+        .concat();
         String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 
@@ -161,13 +171,13 @@ impl KongConf {
     /// `UNMANAGED_VALUE` if Kong would not read `value` from that line.
     pub fn with_value(&self, key: &str, value: &str) -> Result<Self, Failure> {
         let at = self.parsed.insert_before.unwrap_or(self.text.len());
-        let before: &[u8] = if at == 0 || self.text[at - 1] == b'\n' {
+        let missing_line_break: &[u8] = if at == 0 || self.text[at - 1] == b'\n' {
             b""
         } else {
             b"\n"
         };
         let line = [
-            before,
+            missing_line_break,
             key.as_bytes(),
             b" = ",
             &grammar::escape(value.as_bytes()),
@@ -195,13 +205,13 @@ impl KongConf {
         managed_path: &ManagedLuaPath,
     ) -> Result<Vec<u8>, Failure> {
         let expected_plugins = directive::expected_plugins(self, change)?;
-        let mut edited = directive::edit(self, change)?;
-        edited = edited.reparse(lua_path::edit(
-            &edited,
-            change.link_dir.as_deref(),
-            managed_path,
-        )?)?;
 
+        // Edit the list of plugins, the Lua path, the nginx settings and the servers in turn.
+        let with_plugins = directive::edit(self, change)?;
+        let text = lua_path::edit(&with_plugins, change.link_dir.as_deref(), managed_path)?;
+        let mut edited = with_plugins.reparse(text)?;
+
+        // The keys that may differ afterwards: kctl's keys both before and after each edit.
         let mut edited_keys = BTreeSet::from(["lua_package_path".to_owned()]);
         edited_keys.extend(self.style.lists.keys().iter().map(ToString::to_string));
         if let Some(wanted) = &change.nginx {

@@ -46,12 +46,11 @@ const AGE_MARGIN_TICKS: u64 = 200;
 /// Collects all facts; `progress` is called with the name of each step.
 pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
     progress("kong version");
-    let answer = trials::read_version(location).await;
-    let dialect = answer
-        .as_ref()
-        .map(|(_, dialect)| dialect.clone())
-        .unwrap_or_default();
-    let version = answer.map(|(version, _)| version);
+    // The dialect describes the files and formats of this version of Kong.
+    let (version, dialect) = match trials::read_version(location).await {
+        Ok((version, dialect)) => (Ok(version), dialect),
+        Err(failure) => (Err(failure), Default::default()),
+    };
     let prefix = location.prefix(dialect.grammar);
     let is_runnable = version.is_ok();
     let mut facts = Facts {
@@ -87,7 +86,8 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
         Ok(env) => Ok(describe_prepared(env, &facts)),
         Err(failure) => Err(failure.clone()),
     });
-    facts.disk_full = durable::ensure_room(&[&facts.prefix], 0)
+    let bytes_to_write = 0;
+    facts.disk_full = durable::ensure_room(&[&facts.prefix], bytes_to_write)
         .err()
         .map(|failure| failure.message);
     facts.prefix_not_writable = find_write_obstacle(&facts.prefix, &facts.processes);
@@ -111,6 +111,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     if let Ok(file) = file
         && is_runnable
     {
+        // Try the configuration out in a temporary prefix.
         let trials = trials::Trials {
             location,
             cli: &cli,
@@ -126,8 +127,9 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     plugins::gather(&mut facts, &location.bin, &worker_user);
     overridden_paths::gather(&mut facts);
 
+    let has_admin_api_answered = facts.root().is_some();
     if let Some(env) = env
-        && facts.root().is_some()
+        && has_admin_api_answered
     {
         facts.api.uses = find_uses(location, env, &facts).await;
     }
@@ -174,7 +176,7 @@ fn describe_conf(
     grammar: Grammar,
 ) -> Conf {
     let file = &settings.file;
-    let others = env
+    let better_matches = env
         .map(|env| find_better_matches(&location.conf, &file.conf.to_map(), env, grammar))
         .unwrap_or_default();
     let is_newer_than_prepared = env.is_some_and(|env| file.modified > env.modified);
@@ -199,7 +201,7 @@ fn describe_conf(
     Conf {
         lua_path,
         is_newer_than_prepared,
-        better_matches: others,
+        better_matches,
         ..Conf::default()
     }
     .with_text(&file.conf, lines)
@@ -220,8 +222,8 @@ pub(crate) fn normalize_switch(value: &str) -> &str {
     }
 }
 
-/// Configuration files beside this one, and in Kong's default places, that match the running
-/// settings where this one does not.
+/// Finds other files from which Kong may have been started, if the file at `path` contradicts the
+/// running settings. Searches beside that file and in Kong's default places.
 fn find_better_matches(
     path: &Path,
     values: &BTreeMap<String, String>,
@@ -395,8 +397,8 @@ async fn query_apis(location: &KongLocation, env: &KongEnv) -> Api {
     api
 }
 
-/// What the configurations are attached to, for each plugin that is in use but not both loaded and
-/// listed.
+/// Finds the services, routes and consumers that use a missing plugin, by plugin. A plugin is
+/// missing if Kong has configurations of it, but has not loaded it or kong.conf does not list it.
 async fn find_uses(
     location: &KongLocation,
     env: &KongEnv,

@@ -66,7 +66,8 @@ pub async fn repair(
     for repair in &repairs {
         apply_direct_repair(repair)?;
     }
-    if !repairs.iter().any(|repair| repair.needs_file()) {
+    let needs_kong_conf = repairs.iter().any(|repair| repair.needs_file());
+    if !needs_kong_conf {
         return Ok(Vec::new());
     }
 
@@ -75,10 +76,12 @@ pub async fn repair(
         progress("kong migrations up");
         repairer.migrate().await?;
     }
-    if !repairs.iter().any(|repair| repair.loads()) {
+    let needs_reload = repairs.iter().any(|repair| repair.loads());
+    if !needs_reload {
         return Ok(Vec::new());
     }
 
+    // The reload must not switch Kong to another nginx template.
     repairer.kong().check_keeps_template().await?;
     let mut new_text = repairer.edit_conf(&repairs)?;
     progress("the new kong.conf in a scratch Kong");
@@ -96,7 +99,7 @@ pub async fn repair(
     }
 
     progress("loading kong.conf and proving it");
-    repairer.load(&new_text).await?;
+    repairer.write_and_reload(&new_text).await?;
     Ok(left_out)
 }
 
@@ -113,7 +116,7 @@ fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
                 .map_err(failed(path))
         }),
         Repair::Owner { path, user } => {
-            give_prefix(path, &Rights::of_owner((*user, *user))).map_err(failed(path))
+            change_prefix_owner(path, &Rights::of_owner((*user, *user))).map_err(failed(path))
         }
         Repair::RemoveFile(path) => match guarded::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
@@ -127,7 +130,7 @@ fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
 
 /// Makes Kong's user the owner of the prefix and of the files that Kong has rendered there. Other
 /// files keep their owner, because they may be root's private keys.
-fn give_prefix(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
+fn change_prefix_owner(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
     let directory = Place::inside(prefix)?;
     directory.check_writable()?;
     directory.give_to(owner)?;
@@ -338,7 +341,7 @@ impl<'a> Repairer<'a> {
     }
 
     /// Writes `text` to kong.conf, and makes a running Kong load it.
-    async fn load(&self, text: &[u8]) -> Result<(), Failure> {
+    async fn write_and_reload(&self, text: &[u8]) -> Result<(), Failure> {
         let backup_dir = choose_backup_dir()?;
         if text != self.file.text {
             self.file.replace_with_backup(text, &backup_dir)?;
@@ -412,7 +415,9 @@ impl<'a> Repairer<'a> {
             limit: self.location.limit * MIGRATION_TIME_FACTOR,
             planned: custom_plugins(&self.file.text, &self.facts.dialect)?,
         };
-        migrations.up(|| Ok(())).await
+        // Unlike the agent, the doctor keeps no record of unfinished migrations.
+        let record_unfinished = || Ok(());
+        migrations.up(record_unfinished).await
     }
 }
 
@@ -454,7 +459,8 @@ fn choose_backup_dir() -> Result<PathBuf, Failure> {
         .map_err(|error| Failure::new(Code::SCRATCH_FAILED, error.to_string()))
 }
 
-/// `LUA_DIR` of the first `LUA_DIR/gen/N` in the file's Lua path.
+/// Finds the directory in which kctl keeps releases, from kctl's own entry in the file's Lua path:
+/// `/opt/kctl/gen/7/?.lua` gives `/opt/kctl`.
 fn lua_dir(conf: &NodeConf) -> Option<PathBuf> {
     let path = conf.get("lua_package_path")?;
     path.split(';').find_map(|entry| {
@@ -462,7 +468,7 @@ fn lua_dir(conf: &NodeConf) -> Option<PathBuf> {
         let link_dirs = directory
             .parent()
             .filter(|parent| parent.ends_with("gen"))?;
-        directory.file_name()?.to_str()?.parse::<u64>().ok()?;
+        let _number = directory.file_name()?.to_str()?.parse::<u64>().ok()?;
         Some(link_dirs.parent()?.to_path_buf())
     })
 }

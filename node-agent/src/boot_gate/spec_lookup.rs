@@ -3,6 +3,9 @@
 //! A permanent node registers: it opens a session like the agent, and closes it after the first
 //! spec. An ephemeral node, such as a container, first asks without registering ([`unregistered`]),
 //! which also works while the cluster has no leader.
+//!
+//! The *spec* is the node's desired state, and the *ledger* is the agent's state file. The caller
+//! is the *boot gate*, the command that corrects a node's plugins before Kong starts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +113,7 @@ async fn look_up_for_ephemeral_node(
 ) -> SpecLookup {
     // First ask without registering.
     let identity = Identity::new(config, ledger.record());
-    let mut sources = match unregistered::list_sources(config, &identity) {
+    let mut unregistered_sources = match unregistered::list_sources(config, &identity) {
         Ok(sources) => sources,
         Err(fault) => return SpecLookup::failed(NoSpecReason::CannotAsk(fault)),
     };
@@ -122,8 +125,8 @@ async fn look_up_for_ephemeral_node(
         wait
     };
     let deadline = Instant::now() + retry_time;
-    let answer = unregistered::request_spec(&mut sources, deadline).await;
-    let mut no_spec_reason = match answer {
+    let answer = unregistered::request_spec(&mut unregistered_sources, deadline).await;
+    let no_spec_reason = match answer {
         Ok(spec) => ledger.accept(spec).err().map(NoSpecReason::BadSpec),
         Err(fault)
             if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE =>
@@ -133,27 +136,28 @@ async fn look_up_for_ephemeral_node(
         Err(fault) => Some(NoSpecReason::Rejected(fault)),
     };
 
-    // Then try to register. If that works, its spec and its sources come first.
-    let mut all_sources: Vec<Box<dyn ArtifactSource>> = Vec::new();
+    let mut lookup = SpecLookup {
+        no_spec_reason,
+        sources: Vec::new(),
+    };
+
+    // Then try to register. A success replaces the outcome so far.
     if registers {
         let registration = register(config, wait.min(REGISTER_TIMEOUT), ledger, status).await;
-        if let Some(why) = registration.no_spec_reason {
+        if let Some(why) = &registration.no_spec_reason {
             tracing::warn!("{why}; the node registers when it can");
         } else {
-            no_spec_reason = None;
-            all_sources = registration.sources;
+            lookup = registration;
         }
     }
 
-    // Registering may have used up the token. So list the members again, with the new certificate.
-    sources.extend(unregistered::list_sources(config, &identity).unwrap_or_default());
-    for source in sources {
-        all_sources.push(Box::new(source));
+    // The sources that need no registration come last. Registering may have used up the join token
+    // with which they authenticate, so list them once more, with the node's new certificate.
+    unregistered_sources.extend(unregistered::list_sources(config, &identity).unwrap_or_default());
+    for source in unregistered_sources {
+        lookup.sources.push(Box::new(source));
     }
-    SpecLookup {
-        no_spec_reason,
-        sources: all_sources,
-    }
+    lookup
 }
 
 /// Registers the node and records its spec, and changes nothing about Kong. From then on the boot
@@ -177,13 +181,15 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
             kong: kong.clone(),
             ..NodeStatus::default()
         };
+        // Enrolling downloads no releases.
+        let mut unused_sources = Vec::new();
         let outcome = receive_spec(
             config,
             certificates.clone(),
             REGISTER_TIMEOUT,
             &mut ledger,
             status,
-            &mut Vec::new(),
+            &mut unused_sources,
         )
         .await;
         match outcome {

@@ -45,6 +45,8 @@ impl Invocation {
         let before = &words[..index];
         let kong = &words[index];
         let args = &words[index + 1..];
+        // A path that is the last word may be a mere argument, as in `ls /usr/local/kong`.
+        let is_path_of_executable = kong != "kong" && !args.is_empty();
         Self {
             verb: match args.first().and_then(|verb| verb.to_str()) {
                 Some("docker-start") => Verb::DockerStart,
@@ -55,7 +57,7 @@ impl Invocation {
                 .iter()
                 .filter_map(|word| file_name(word))
                 .any(|name| ENTRYPOINTS.contains(&name)),
-            bin: (kong != "kong" && !args.is_empty()).then(|| kong.into()),
+            bin: is_path_of_executable.then(|| kong.into()),
             conf: find_option(args, &["-c", "--conf"]),
             prefix: find_option(args, &["-p", "--prefix"]),
             template: find_option(args, &[TEMPLATE_OPTION]),
@@ -67,6 +69,7 @@ impl Invocation {
         match self.verb {
             Verb::DockerStart => true,
             Verb::Start => {
+                // `get` reads a `KONG_…` variable or else kong.conf; `variable` only the former.
                 let daemon = kong
                     .get("nginx_main_daemon")
                     .or_else(|| kong.variable("nginx_daemon"))

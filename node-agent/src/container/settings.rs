@@ -2,6 +2,9 @@
 //!
 //! Options of the command line override `KCTL_…` variables, and these override an optional TOML
 //! file. `run` adds the paths of its own directory, and writes the result for the agent to read.
+//!
+//! Before Kong starts, the *boot gate* asks a member of the control plane for the node's plugins. A
+//! *fallback* directory supplies plugins if no member answers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -206,8 +209,8 @@ fn apply_variables(keys: &mut Table, variables: &Variables) -> Result<(), Fault>
     Ok(())
 }
 
-/// Reads the fallback directory. Every start does so, so that a mistake shows before an outage
-/// does. A broken fallback keeps no container from starting.
+/// Reads the fallback directory at every start, so that a mistake in it shows before an outage
+/// makes it necessary. A broken fallback is only a warning.
 fn read_fallback(variables: &Variables) -> Option<Fallback> {
     let dir = non_empty(variables, "KCTL_FALLBACK_DIR")?;
     Fallback::read(dir.as_ref())

@@ -30,7 +30,7 @@ const VALID_WHILE_DOWN: Duration = Duration::from_secs(1);
 pub struct Identity {
     pub rights: Rights,
     pub source: Source,
-    /// The variables that the source shows.
+    /// Kong's environment variables, as far as `source` reveals them.
     pub variables: Variables,
 }
 
@@ -158,8 +158,9 @@ impl Identity {
         }
     }
 
-    /// Leaves out the variables that only root has. Kong's user can read the environment of every
-    /// process that runs as that user.
+    /// Filters this process's `variables` for a command that runs as Kong's user, who can then read
+    /// them. If this process is root and Kong is not, only those remain that Kong has too. Under
+    /// `kctl node-agent run`, both have the same variables anyway.
     pub fn without_root_variables(&self, variables: &Variables) -> Variables {
         let mut variables = variables.clone();
         if self.rights.drops_root() && !supervised::is_supervised() {
@@ -224,8 +225,8 @@ impl KongPaths<'_> {
             .filter(|last| process::is_same_path(&last.prefix, self.prefix))
     }
 
-    /// Finds the user and group of a file of Kong that is not the agent's. The owner of any of
-    /// these files decides what Kong's commands do, so they must not run as root.
+    /// Finds the user and group of a file of Kong that is not the agent's. That owner can
+    /// control what Kong's commands execute, so the commands must not run as root.
     fn find_other_owner(&self) -> Option<(u32, u32)> {
         let own = rustix::process::geteuid();
         let prepared = self.prefix.join(".kong_env");

@@ -46,13 +46,14 @@ const LMDB_PATH_KEY: &str = "lmdb_environment_path";
 #[derive(Debug)]
 pub struct Scratch {
     directory: PrivateDirectory,
-    /// The user and groups with which Kong's commands run.
+    /// The user and groups with which Kong's commands run. `rights.act` runs a closure as that
+    /// user.
     rights: Rights,
 }
 
-/// Common beginning of the names of one agent's scratch prefixes, by which the agent recognizes its
-/// own.
-fn name_prefix(prefix: &Path) -> String {
+/// The text with which the names of a node's scratch directories begin. It is derived from the
+/// node's real `prefix`, so that an agent recognizes its own directories.
+fn directory_name_start(prefix: &Path) -> String {
     let digest = hex::encode(Sha256::digest(prefix.as_os_str().as_encoded_bytes()));
     format!("kctl-{}-", &digest[..8])
 }
@@ -67,7 +68,7 @@ impl Scratch {
     }
 
     fn create(prefix: &Path, rights: Rights) -> io::Result<Self> {
-        let directory = PrivateDirectory::create(&name_prefix(prefix))?;
+        let directory = PrivateDirectory::create(&directory_name_start(prefix))?;
         directory.create_subdirectory_for(PREFIX_DIR, &rights)?;
         directory.create_subdirectory_for(OUTPUT_DIR, &rights)?;
         directory.admit(std::slice::from_ref(&rights))?;
@@ -244,7 +245,7 @@ fn find_absolute_lmdb_path(cli: &Cli, conf: &[u8], environment: &Environment) ->
     reason = "`remove_dir_all` follows no link"
 )]
 pub fn remove_leftovers(prefix: &Path) {
-    let name_prefix = name_prefix(prefix);
+    let directory_name_start = directory_name_start(prefix);
     let master = ProcessTree::of(prefix).map(|tree| tree.rights.user);
     let owners = [
         Some(rustix::process::geteuid().as_raw()),
@@ -260,7 +261,7 @@ pub fn remove_leftovers(prefix: &Path) {
         if !entry
             .file_name()
             .to_string_lossy()
-            .starts_with(&name_prefix)
+            .starts_with(&directory_name_start)
         {
             continue;
         }
@@ -283,13 +284,16 @@ pub fn remove_leftovers(prefix: &Path) {
 
 /// Kills the Kong that runs in the scratch prefix `prefix`, with all its children.
 fn kill_all(prefix: &Path) {
-    // nginx writes the pid file; without one, nothing was ever started there. A link could lead to
-    // the real prefix.
-    if !fs::symlink_metadata(prefix).is_ok_and(|metadata| metadata.is_dir())
-        || !prefix.join("pids/nginx.pid").exists()
-    {
+    // A symbolic link could lead to the real prefix, whose Kong must not be killed.
+    let is_real_directory = fs::symlink_metadata(prefix).is_ok_and(|metadata| metadata.is_dir());
+    if !is_real_directory {
         return;
     }
+    let was_started = prefix.join("pids/nginx.pid").exists();
+    if !was_started {
+        return;
+    }
+
     if let Some(tree) = ProcessTree::of(prefix) {
         // List the children first, because they lose their parent when the master ends.
         let children = process::descendants(tree.master.pid);

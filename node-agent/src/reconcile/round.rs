@@ -2,7 +2,7 @@
 //!
 //! 1. Fetch missing or damaged files.
 //! 2. Run the preflight that the spec asks for.
-//! 3. If Kong is down, *arrange* the release for its next start.
+//! 3. If Kong is down, *arrange* the release: write it into kong.conf for Kong's next start.
 //! 4. If Kong runs, reload it, after a preflight of the new list.
 //! 5. Delete files that nothing needs any more.
 //!
@@ -12,6 +12,10 @@
 //!
 //! The plugin's spec names the release to run (`enabled`; `None` removes the plugin), the releases
 //! whose files the node needs (`staged`), and a release to test in a scratch Kong (`preflight`).
+//! Its `grant` identifies the leader's request, and failed attempts are counted for each grant.
+//!
+//! With `policy.heal`, the agent undoes changes that others make to its files or to kong.conf. A
+//! plugin is *tainted* if Kong may have loaded such changed files.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -56,7 +60,8 @@ impl PluginRound<'_> {
     pub(super) fn next_step(&self) -> Option<NextStep> {
         if self.is_held_after_restore() {
             // A running operation may still fetch and test a release, which does not affect Kong.
-            let may_stage = !self.spec.operation.is_empty() && self.may_try();
+            let has_operation = !self.spec.operation.is_empty();
+            let may_stage = has_operation && self.may_try();
             return if may_stage { self.plan_staging() } else { None };
         }
         self.plan_change()
@@ -167,12 +172,7 @@ impl PluginRound<'_> {
         {
             return None;
         }
-        // The agent has stopped reloading Kong for repairs; see `repairs.rs`. It may still restore
-        // kong.conf, because that needs no reload.
-        if self.observed.repairs_stopped.is_some()
-            && self.needs_repair()
-            && !self.only_conf_differs()
-        {
+        if self.is_repair_blocked() {
             return None;
         }
 
@@ -183,13 +183,19 @@ impl PluginRound<'_> {
         Some(NextStep::Reload)
     }
 
+    /// Whether the plugin needs a repair, but the agent has stopped reloading Kong for repairs; see
+    /// `repairs.rs`. It may still restore kong.conf, because that needs no reload.
+    fn is_repair_blocked(&self) -> bool {
+        self.observed.repairs_stopped.is_some() && self.needs_repair() && !self.only_conf_differs()
+    }
+
     /// Whether the change still has to be tested before the running Kong gets it.
     fn needs_preflight(&self) -> bool {
         // An arranged release was tested when it was arranged.
         if self.observed.next_start.awaits(self.plugin) && self.is_enabled_release_proven() {
             return false;
         }
-        // A plugin that is given back runs the user's own copy again.
+        // Kong returns to the user's own copy, which it ran before kctl took the plugin over.
         if self.gives_back() {
             return false;
         }
@@ -269,6 +275,7 @@ impl PluginRound<'_> {
     /// to the right plugin.
     fn proven_list_with(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
+        // The changed list will get a new directory of links to its releases.
         wanted.link_dir = None;
         wanted.change(self.plugin, release);
         wanted
@@ -319,12 +326,16 @@ impl PluginRound<'_> {
             return false;
         }
 
-        // Kong's own list of loaded plugins counts only if no old worker can have sent it.
+        // A worker from before the last reload may answer the Admin API with its outdated list of
+        // loaded plugins. So ignore that list while such workers run.
+        if kong.facts.old_workers > 0 {
+            return true;
+        }
         let is_reported_as_loaded = kong
             .loaded
             .as_ref()
             .is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()));
-        !is_reported_as_loaded || kong.facts.old_workers > 0
+        !is_reported_as_loaded
     }
 
     /// Whether it is unknown what the workers have loaded. Only a reload settles that.
@@ -415,7 +426,8 @@ impl PluginRound<'_> {
             return true;
         }
         if self.spec.enabled.is_some() {
-            return !self.is_as_wanted() && !self.starts_as_wanted();
+            let has_switched_release = self.is_as_wanted() || self.starts_as_wanted();
+            return !has_switched_release;
         }
         // A plugin that others listed is not loaded from kctl's files, which were never linked.
         if self.is_foreign() {

@@ -2,7 +2,7 @@
 //!
 //! The agent sends heartbeats and changes of its status. The leader sends specs, acknowledges the
 //! heartbeats, and asks for small jobs. Each acknowledgement renews the lease under which the node
-//! may write Kong's entities.
+//! may write plugin configurations to Kong. A *spec* is the node's desired state.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -255,6 +255,7 @@ impl<'a> OpenStream<'a> {
 /// Whether no plugin is in the middle of a step.
 fn is_at_rest(status: &NodeStatus) -> bool {
     status.plugins.values().all(|plugin| {
+        // `word` names the plugin's progress. Views show words for unfinished work as busy.
         let tone = mark(plugin.word.as_str()).0;
         tone != Tone::Busy
     })

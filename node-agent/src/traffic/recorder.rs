@@ -41,6 +41,8 @@ use watches::{ActiveWatch, find_due_watches};
 const QUIET_MS: u64 = 15_000;
 /// An outage of the database may have begun so many milliseconds before the agent knows it.
 const UNNOTICED_MS: u64 = 5_000;
+/// Makes a [`Tally`] count an error without recording its time.
+const COUNT_ONLY: Option<Timestamp> = None;
 
 /// Everything that the agent knows about its Kong's traffic. It does no I/O.
 #[derive(Debug, Default)]
@@ -107,6 +109,7 @@ impl Recorder {
         } else if was_just_changed {
             Pace::ChangedIdle
         } else if is_active && self.has_operation {
+            // The leader may compare the traffic of changed nodes with this node's.
             Pace::Compared
         } else if is_active {
             Pace::Busy
@@ -117,7 +120,11 @@ impl Recorder {
 
     /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload.
     pub fn needs_sample(&self) -> bool {
-        self.last_report.is_none() || self.has_reloaded
+        self.is_first_turn() || self.has_reloaded
+    }
+
+    fn is_first_turn(&self) -> bool {
+        self.last_report.is_none()
     }
 
     /// Notes that Kong is about to load `releases`.
@@ -210,20 +217,7 @@ impl Recorder {
         sample: Option<TrafficSample>,
         now: Timestamp,
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
-        let current_releases = find_running_releases(observed);
-
-        // On the first turn, all workers and all errors so far belong to the proven releases.
-        if self.last_report.is_none() {
-            self.workers.current_releases = current_releases.clone();
-            self.newly_loaded
-                .extend(observed.proven.listed.keys().cloned());
-        }
-        // The sample is from before this turn, so record it before the releases change.
-        if let Some(sample) = sample {
-            self.record(sample, now);
-        }
-        self.workers.current_releases = current_releases;
-        self.workers.next_releases = None;
+        self.record_and_switch_releases(observed, sample, now);
 
         if self.has_reloaded {
             self.has_reloaded = false;
@@ -242,11 +236,33 @@ impl Recorder {
         if !new_watches.is_empty() {
             self.was_busy_before_reload = false;
         }
-        // While the node is drained, keep the value from before.
-        if observed.drain_state == DrainState::In {
+        let is_in_load_balancer = observed.drain_state == DrainState::In;
+        if is_in_load_balancer {
             self.was_busy_before_drain = self.drains_for_changes && self.activity.is_busy(now);
         }
         new_watches
+    }
+
+    /// Records the sample under the releases that ran until this turn. Later samples count for the
+    /// releases that `observed` shows.
+    fn record_and_switch_releases(
+        &mut self,
+        observed: &NodeObservation,
+        sample: Option<TrafficSample>,
+        now: Timestamp,
+    ) {
+        let running_releases = find_running_releases(observed);
+        if self.is_first_turn() {
+            // No earlier releases are known, so all workers and errors count for the present ones.
+            self.workers.current_releases = running_releases.clone();
+            self.newly_loaded
+                .extend(observed.proven.listed.keys().cloned());
+        }
+        if let Some(sample) = sample {
+            self.record(sample, now);
+        }
+        self.workers.current_releases = running_releases;
+        self.workers.next_releases = None;
     }
 
     /// Adds a sample to the timeline, the errors and the watches.
@@ -305,7 +321,7 @@ impl Recorder {
             count += 1;
             self.errors.record_exit(exit, Some(now));
             if let Some(active) = self.watches.get_mut(&exit.plugin) {
-                active.errors.record_exit(exit, None);
+                active.errors.record_exit(exit, COUNT_ONLY);
             }
         }
         for line in &sample.logged {
@@ -339,26 +355,28 @@ impl Recorder {
             // The slice lasts one second, but ends neither in the future nor before the last one.
             let end = second.plus_ms(1_000).min(now).max(timeline.until);
 
-            // A reload ends a slice, and marks the one that follows.
-            let mut is_reload = false;
-            if let Some(reloaded_at) = pending_reload.take_if(|at| *at < end)
-                && !timeline.slices.is_empty()
-            {
+            // A reload ends a slice, and the slice after it is marked. A reload from before the
+            // first slice is dropped.
+            let has_earlier_slice = !timeline.slices.is_empty();
+            let reload = pending_reload
+                .take_if(|at| *at < end)
+                .filter(|_| has_earlier_slice);
+            if let Some(reloaded_at) = reload {
                 timeline.push(Slice::default(), reloaded_at.max(timeline.until));
-                is_reload = true;
             }
+
             // An empty slice fills the seconds without requests.
-            if *second > timeline.until {
+            let has_gap = *second > timeline.until;
+            if has_gap {
                 let gap = Slice {
-                    is_reload,
+                    is_reload: reload.is_some(),
                     ..Slice::default()
                 };
                 timeline.push(gap, *second);
-                is_reload = false;
             }
             let slice = Slice {
                 counts: *counts,
-                is_reload,
+                is_reload: reload.is_some() && !has_gap,
                 ..Slice::default()
             };
             timeline.push(slice, end);
@@ -381,7 +399,7 @@ impl Recorder {
         };
         let release = releases.get(&error.plugin).copied();
         if !self.workers.is_serving(error.pid) {
-            self.errors.record(error, release, None);
+            self.errors.record(error, release, COUNT_ONLY);
             return false;
         }
 
@@ -389,7 +407,7 @@ impl Recorder {
         for (plugin, active) in &mut self.watches {
             // An error that names no plugin counts for every watch.
             if error.plugin.is_empty() || plugin.as_str() == error.plugin {
-                active.errors.record(error, release, None);
+                active.errors.record(error, release, COUNT_ONLY);
             }
         }
         true
@@ -409,7 +427,8 @@ impl Recorder {
     }
 }
 
-/// The releases that Kong's workers run. Empty if that is unknown.
+/// The releases that Kong's workers run; empty if that is unknown. The agent's last verified
+/// (*proven*) list counts if Kong still matches it, or if any reload would load that list again.
 fn find_running_releases(observed: &NodeObservation) -> Releases {
     let is_proven_list_prepared = observed.kong.prepared_link_dir == observed.proven.link_dir;
     if observed.proof_holds || is_proven_list_prepared {

@@ -81,6 +81,7 @@ impl DuplicateKey {
             }
             // The value of a header may be a secret.
             Some(_) if key.contains("header") => {
+                // `nginx_proxy_add_header` stands for the directive `add_header`.
                 let directive = key.splitn(3, '_').last().unwrap_or_default();
                 format!("keep one line: `{key} = FIRST; {directive} SECOND`")
             }
@@ -110,13 +111,14 @@ impl DuplicateKey {
 
 /// The last list, followed by the names that only the others have.
 fn merge_names(values: &[&str]) -> String {
-    let all = intended_names(&values.iter().rev().copied().collect::<Vec<_>>().join(","));
-    let in_effect = intended_names(values.last().copied().unwrap_or_default());
-    if all.len() == in_effect.len() {
-        values.last().copied().unwrap_or_default().to_owned()
-    } else {
-        all.join(",")
+    let last_list = values.last().copied().unwrap_or_default();
+    let lists_last_first: Vec<&str> = values.iter().rev().copied().collect();
+    let unique_names = intended_names(&lists_last_first.join(","));
+    if unique_names.len() == intended_names(last_list).len() {
+        // The other lists add nothing, so keep the user's spelling.
+        return last_list.to_owned();
     }
+    unique_names.join(",")
 }
 
 /// All paths. Those that Lua searches now stay first.

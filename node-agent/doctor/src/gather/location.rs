@@ -64,7 +64,7 @@ impl Surroundings {
 pub(super) struct Settings {
     /// kong.conf with the variables merged in, so it must not be written back.
     pub file: ConfFile,
-    /// The text that a person wrote.
+    /// kong.conf as a person wrote it. Empty if there is no file, or only the agent's copy.
     pub written: Vec<u8>,
     pub source: ConfSource,
 }
@@ -78,9 +78,10 @@ impl KongLocation {
         credentials: Credentials,
         limit: Duration,
     ) -> Self {
-        let run = container::find_running_kong()
+        // Ignore the supervised Kong if the user asks about another kong.conf.
+        let supervised = container::find_running_kong()
             .filter(|(kong, _)| conf.as_ref().is_none_or(|conf| *conf == kong.conf));
-        let (kong, stderr_copy) = run.unzip();
+        let (kong, stderr_copy) = supervised.unzip();
         let surroundings = Surroundings {
             variables: start_environment::own(),
             may_lack_conf: conf.is_none(),
@@ -120,24 +121,24 @@ impl KongLocation {
         let file = self.read_conf_or_empty(grammar)?;
         file.check_readable_by(|| cli.identity.clone())?;
 
+        // A Kong without a kong.conf is taken for a container if its user is only a guess, that is,
+        // if neither a master process nor a systemd unit is known.
+        let is_file_missing = file.is_new;
+        let is_container =
+            is_supervised || (is_file_missing && cli.identity.source == Source::Guess);
+
         // In a container, all processes have the same variables, so this one has Kong's. Elsewhere,
         // root's variables may not be those of Kong's user.
-        let is_container = is_supervised || (file.is_new && cli.identity.source == Source::Guess);
         let variables = if is_container {
             variables.clone()
         } else {
             cli.identity.without_root_variables(variables)
         };
 
-        let source = if file.is_new || is_supervised {
-            ConfSource::Environment
+        let (source, written) = if is_file_missing || is_supervised {
+            (ConfSource::Environment, Vec::new())
         } else {
-            ConfSource::File
-        };
-        let written = if source == ConfSource::File {
-            file.text.clone()
-        } else {
-            Vec::new()
+            (ConfSource::File, file.text.clone())
         };
         let mut settings = Settings {
             file,
@@ -145,9 +146,10 @@ impl KongLocation {
             source,
         };
 
-        // If Kong runs and has a file, the variables of this process may not be Kong's. Kong's real
-        // values are then taken from its prefix.
-        if source == ConfSource::Environment || !is_running {
+        // A Kong that runs from a file may have been started with other variables than this
+        // process. So they are left out, and the doctor takes Kong's real values from its prefix.
+        let runs_from_file = is_running && source == ConfSource::File;
+        if !runs_from_file {
             self.merge_variables(&mut settings, &variables);
         }
         Ok(settings)
@@ -166,7 +168,8 @@ impl KongLocation {
         }
     }
 
-    /// Writes the `KONG_…` variables into the in-memory copy of kong.conf.
+    /// Writes the `KONG_…` variables into the in-memory copy of kong.conf. If one overrides the
+    /// plugins or the Lua path of a file, the source becomes [`ConfSource::Both`].
     fn merge_variables(&self, settings: &mut Settings, variables: &Variables) {
         let Some(mut conf) = settings.file.conf.as_conf().cloned() else {
             return;

@@ -1,8 +1,8 @@
 //! Searches for a plugin near the places where Lua looks for it: a folder too high or too low,
 //! beside kong.conf, or in the tree of another Lua or of a single user.
 //!
-//! The doctor does this for a plugin that Kong cannot find. Throughout, `directory` is Kong's
-//! working directory, where relative entries of the Lua path begin.
+//! The doctor does this for a plugin that Kong cannot find. Relative entries of the Lua path begin
+//! in Kong's `working_dir`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
@@ -30,17 +30,17 @@ const MAX_SCHEMA_BYTES: u64 = 1 << 16;
 const OTHER_LUAS: [&str; 2] = ["/usr/local/share/lua", "/usr/share/lua"];
 
 /// The `kong/plugins` of each entry of the Lua path.
-fn plugins_dirs(lua_path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
+fn plugins_dirs(lua_path: &str, working_dir: &Path) -> impl Iterator<Item = PathBuf> {
     let roots = lua_path
         .split(';')
         .filter_map(|entry| entry.strip_suffix("?.lua"));
-    roots.map(|root| directory.join(root).join("kong/plugins"))
+    roots.map(|root| working_dir.join(root).join("kong/plugins"))
 }
 
 /// Names of all plugins on the Lua path.
-pub fn list_installed(lua_path: &str, directory: &Path) -> BTreeSet<String> {
+pub fn list_installed(lua_path: &str, working_dir: &Path) -> BTreeSet<String> {
     let folders =
-        plugins_dirs(lua_path, directory).flat_map(|plugins_dir| list_subfolders(&plugins_dir));
+        plugins_dirs(lua_path, working_dir).flat_map(|plugins_dir| list_subfolders(&plugins_dir));
     let with_handler = folders.filter(|folder| folder.join("handler.lua").is_file());
     with_handler
         .filter_map(|folder| Some(folder.file_name()?.to_str()?.to_owned()))
@@ -52,9 +52,9 @@ pub fn list_installed(lua_path: &str, directory: &Path) -> BTreeSet<String> {
 pub fn find_folder_without_handler(
     name: &str,
     lua_path: &str,
-    directory: &Path,
+    working_dir: &Path,
 ) -> Option<(PathBuf, Vec<String>)> {
-    let mut folders = plugins_dirs(lua_path, directory).map(|plugins_dir| plugins_dir.join(name));
+    let mut folders = plugins_dirs(lua_path, working_dir).map(|plugins_dir| plugins_dir.join(name));
     let folder = folders.find(|folder| folder.is_dir())?;
     let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries
@@ -66,9 +66,9 @@ pub fn find_folder_without_handler(
 
 /// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the
 /// folder of kong.conf), and their parents.
-pub fn choose_start_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
+pub fn choose_start_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<PathBuf> {
     let mut starts: Vec<(PathBuf, usize)> = Vec::new();
-    for (root, root_rank) in rank_likely_dirs(lua_path, directory, conf) {
+    for (root, root_rank) in rank_likely_dirs(lua_path, working_dir, conf) {
         for (level, folder) in root.ancestors().take(START_LEVELS).enumerate() {
             // Each step up to a parent makes the folder less likely.
             let rank = root_rank + level;
@@ -86,7 +86,7 @@ pub fn choose_start_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<P
 }
 
 /// The folders that probably have plugins, each with a rank. A lower rank is searched earlier.
-fn rank_likely_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<(PathBuf, usize)> {
+fn rank_likely_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<(PathBuf, usize)> {
     const CUSTOM_PATH_RANK: usize = 0;
     const FALLBACK_RANK: usize = 1;
 
@@ -98,11 +98,11 @@ fn rank_likely_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<(PathB
         roots.partition(|root| matches!(*root, "" | "./"));
     let mut ranked_roots: Vec<(PathBuf, usize)> = custom_roots
         .iter()
-        .map(|root| (directory.join(root), CUSTOM_PATH_RANK))
+        .map(|root| (working_dir.join(root), CUSTOM_PATH_RANK))
         .collect();
     ranked_roots.push((conf.to_owned(), FALLBACK_RANK));
     if !default_roots.is_empty() {
-        ranked_roots.push((directory.to_owned(), FALLBACK_RANK));
+        ranked_roots.push((working_dir.to_owned(), FALLBACK_RANK));
     }
 
     ranked_roots
@@ -123,7 +123,7 @@ pub fn find(name: &str, start_dirs: &[PathBuf]) -> Option<PathBuf> {
     for start in start_dirs {
         let visit_limit = visited.len() + MAX_FOLDERS;
         let mut queue = VecDeque::from([(start.clone(), MAX_DEPTH)]);
-        while let Some((folder, depth)) = queue.pop_front() {
+        while let Some((folder, levels_left)) = queue.pop_front() {
             if visited.len() >= visit_limit || Instant::now() > deadline {
                 break;
             }
@@ -133,11 +133,11 @@ pub fn find(name: &str, start_dirs: &[PathBuf]) -> Option<PathBuf> {
             if is_plugin(&folder, name) {
                 return Some(folder);
             }
-            if depth > 0 {
+            if levels_left > 0 {
                 queue.extend(
                     list_subfolders(&folder)
                         .into_iter()
-                        .map(|folder| (folder, depth - 1)),
+                        .map(|folder| (folder, levels_left - 1)),
                 );
             }
         }

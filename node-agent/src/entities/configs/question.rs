@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::compare::Comparison;
-use kctl_kong_config::exchange::Answer;
+use kctl_kong_config::exchange::{Answer, Question};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
@@ -26,6 +26,8 @@ use crate::gateway::Configurations;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(55);
 /// Requests to Kong's validator at the same time.
 const CONCURRENT_VALIDATIONS: usize = 8;
+/// Stands in an answer for the lack of a digest of Kong's entities.
+const NO_DIGEST: u64 = 0;
 
 /// Answers questions. Clones share the limit of one question at a time.
 #[derive(Clone)]
@@ -76,22 +78,20 @@ impl Questions {
             return Err(Failure::new(Code::ROLE_TOO_LOW, message));
         }
 
-        // An entry may have a mask in place of a secret, which stands for the stored value. Kong's
-        // verdict can depend on that value, so a blind question skips Kong's checks for the entry.
-        let mut unchecked_entries = BTreeSet::new();
-        for (index, entry) in question.request.entries.iter().enumerate() {
-            if question.blind && contains_mask(&entry.config.to_value()) {
-                unchecked_entries.insert(index);
-            }
-        }
+        let unchecked_entries = find_entries_to_leave_unchecked(&question);
+        // A Kong without a database may keep its configurations in a declarative file. The check of
+        // that file covers all entries at once, so it cannot skip any. A listing changes nothing.
         let is_listing = question.list.is_some();
         let checks_declarative_file =
             question.in_files && !is_listing && unchecked_entries.is_empty();
 
         let mut answer = question.answer(&kong);
         // Without a database, the digest of Kong's entities differs between the nodes of a group.
-        // The answer then has 0, which stands for no digest.
-        answer.digest = if kong.declarative { 0 } else { kong.digest };
+        answer.digest = if kong.declarative {
+            NO_DIGEST
+        } else {
+            kong.digest
+        };
 
         // Run Kong's own checks only if the comparison found no problem.
         if checks_declarative_file
@@ -99,9 +99,10 @@ impl Questions {
             && !answer.comparison.changes.is_empty()
         {
             // Check that the declarative file could take the changes.
-            let edit = answer
-                .set
-                .build_edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));
+            let plugins_to_remove = BTreeSet::new();
+            let edit = answer.set.build_edit(&kong, &plugins_to_remove, |id| {
+                !answer.unusable.contains(id)
+            });
             self.gateway.check_can_declare(&edit).await?;
         }
         if answer.comparison.problems.is_empty() {
@@ -162,4 +163,18 @@ impl Questions {
         });
         Ok(problems.collect())
     }
+}
+
+/// The indices of the requested configurations (*entries*) that Kong must not check.
+///
+/// An entry may have a mask in place of a secret, which stands for the stored value. Kong's verdict
+/// can depend on that value, so the answer to a blind question must not include it.
+fn find_entries_to_leave_unchecked(question: &Question) -> BTreeSet<usize> {
+    let mut indices = BTreeSet::new();
+    for (index, entry) in question.request.entries.iter().enumerate() {
+        if question.blind && contains_mask(&entry.config.to_value()) {
+            indices.insert(index);
+        }
+    }
+    indices
 }

@@ -52,7 +52,8 @@ pub struct Cli {
     /// Variables that every command gets: those of Kong's master. They include its `KONG_*`
     /// settings only if `kctl node-agent run` has started it.
     pub variables: Environment,
-    /// Prefix of the node's Kong, whose workers show the user of those in a scratch Kong.
+    /// The prefix of the node's real Kong. A scratch Kong, which is started only for a test, runs
+    /// its workers as the same user as that Kong.
     pub node_prefix: Option<PathBuf>,
     /// Commands run at a lower priority.
     pub has_low_priority: bool,
@@ -95,6 +96,7 @@ impl Cli {
     /// A command line without a template or limits, which is enough if no prefix is touched.
     pub fn new(bin: &Path, identity: Arc<Identity>) -> Self {
         let mut variables = identity.variables.clone();
+        // Keep what plugins may read, but none of Kong's settings.
         variables.retain(|name, _| !name.starts_with("KONG_") && is_for_plugins(name));
         variables.extend(supervised::environment());
         Self {
@@ -221,6 +223,7 @@ impl Cli {
         loosen_umask();
 
         let rights = &self.identity.rights;
+        // A command that runs as another user must not get root's home directory.
         let home = if rights.drops_root() {
             None
         } else {
@@ -288,6 +291,8 @@ fn loosen_umask() {
     umask(previous & usual);
 }
 
+/// The working directory for Kong's commands. Under `kctl node-agent run`, the agent's own
+/// directory is also Kong's.
 fn default_directory() -> &'static Path {
     Path::new(if supervised::is_supervised() {
         "."

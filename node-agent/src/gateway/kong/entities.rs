@@ -33,6 +33,7 @@ impl Entities for Kong {
         }
     }
 
+    /// Names the place of a node's configuration, for messages; `None` if it uses a database.
     fn declarative_source(&self) -> Option<String> {
         let prepared = self
             .read_prepared()
@@ -51,6 +52,9 @@ impl Entities for Kong {
         self.entities_api()?.name_of(workspace, kind, id).await
     }
 
+    /// Checks that a removal can delete (*detach*) the plugin's entities, and returns the data
+    /// planes that still have the plugin. Without a database, the Admin API cannot delete entities,
+    /// so any that remain are an error.
     async fn check_can_detach(
         &self,
         plugin: &PluginName,
@@ -122,7 +126,11 @@ impl Entities for Kong {
 /// value.
 async fn fit_to_loaded(api: &AdminApi, entity: &Entity) -> Option<Entity> {
     let mut body: Value = serde_json::from_str(&entity.body).ok()?;
-    let schema = api.schema("", body["name"].as_str()?).await.ok()??;
+    let default_workspace = "";
+    let schema = api
+        .schema(default_workspace, body["name"].as_str()?)
+        .await
+        .ok()??;
     let dropped = fit(&schema, body.get_mut("config")?.as_object_mut()?);
     (!dropped.is_empty()).then(|| Entity {
         body: body.to_string(),

@@ -287,15 +287,17 @@ pub fn entries(text: &str) -> Vec<Entry<'_>> {
     let mut entries = Vec::with_capacity(pieces.len());
     let mut rest = pieces.as_slice();
     while let Some(first) = rest.first() {
-        let mut entry = Entry::parse(&text[first.clone()]);
-        let mut last = 0;
-        if entry.is_some_and(|entry| entry.lacks_context()) {
+        let entry = Entry::parse(&text[first.clone()]);
+        if entry.is_some_and(|entry| entry.lacks_context())
+            && let Some(last_index) = find_end(text, rest)
+        {
             // The headers before its context are quoted text, so the entry spans several pieces.
-            last = find_end(text, rest).unwrap_or(0);
-            entry = Entry::parse(&text[first.start..rest[last].end]);
+            entries.extend(Entry::parse(&text[first.start..rest[last_index].end]));
+            rest = &rest[last_index + 1..];
+        } else {
+            entries.extend(entry);
+            rest = &rest[1..];
         }
-        entries.extend(entry);
-        rest = &rest[last + 1..];
     }
     entries
 }

@@ -4,7 +4,7 @@
 //! A *link directory* (`gen/N`) holds links to the releases that Kong loads, and each change gets a
 //! new one. The *prepared files* are those that `kong prepare` renders from kong.conf into Kong's
 //! prefix. In most upgrades, the directory's path is all that changes in these files, so the agent
-//! replaces that text itself. If in doubt, `enact.rs` runs the command instead.
+//! replaces that text itself. If in doubt, the caller runs the command instead.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::{self, Write as _};
@@ -49,7 +49,8 @@ impl Kong {
         let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
 
         // The prepared files must come from the current kong.conf and the installed Kong.
-        let is_prefix_up_to_date = self.state_file.snapshot().pending.is_none()
+        let has_unfinished_change = self.state_file.snapshot().pending.is_some();
+        let is_prefix_up_to_date = !has_unfinished_change
             && conf.modified.max(self.installed_at()) <= prepared.modified
             && conf.conf.plugins().ok()? == prepared.plugins().ok()?
             && conf.conf.nginx().is_subset(&prepared.conf.nginx())
@@ -59,7 +60,11 @@ impl Kong {
         }
         // Kong encrypts values from vaults with the hash of `.kong_env`, which an edit would
         // change.
-        if prepared.has_vault_references() || self.must_restart() {
+        if prepared.has_vault_references() {
+            return None;
+        }
+        // The shortcut is only for a Kong that loads changes by a reload.
+        if self.must_restart() {
             return None;
         }
 

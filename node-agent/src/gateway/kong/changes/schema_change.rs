@@ -53,11 +53,11 @@ impl Kong {
         .await;
     }
 
-    /// Fits the copies in `configs` to the wanted release, so that the preflight does not reject
-    /// them.
+    /// Fits the configurations (*entities*) with which a temporary Kong will test the wanted
+    /// release. `configs` holds only copies; Kong's own entities do not change.
     ///
-    /// A rollback may drop any value, and other changes only defaults. An entity that would lose
-    /// more stays as it is, so that the preflight does reject it.
+    /// A rollback may drop any value, and other changes only default values. An entity that would
+    /// lose more stays unchanged, so that the test rejects it.
     pub(super) fn fit_entities(
         &self,
         plugin: &PluginName,
@@ -201,10 +201,9 @@ impl Kong {
         };
         let staged = file.stage(&text)?;
 
-        // Kong must be able to start between the two writes, so the declarative file must never
-        // have a value that the release in kong.conf lacks a field for. Restore values after
-        // writing kong.conf, and remove values before it. Fewer markers mean that values are
-        // restored.
+        // Kong must be able to start between the two writes. So the release in kong.conf must at
+        // all times have a field for each value in the declarative file: values come back after
+        // kong.conf is written, and leave before. An entry loses its marker when its values return.
         let restores_values =
             text.matches(WHOLE_CONFIG_KEY).count() < file.text.matches(WHOLE_CONFIG_KEY).count();
         if restores_values {

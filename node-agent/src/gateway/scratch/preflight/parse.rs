@@ -4,6 +4,8 @@
 //! The command loads all plugins, and then validates a declarative file. It first gets a file with
 //! the node's configurations. If it rejects that file, a second run with an empty file shows
 //! whether the plugins or their configurations are at fault.
+//!
+//! The *boot check* starts a temporary Kong instead. It is more reliable, but not always possible.
 
 use std::path::{Path, PathBuf};
 
@@ -132,22 +134,24 @@ impl PreflightRunner<'_> {
         }
 
         // The list passes with a warning that says how much was checked.
-        let check = match parsed {
-            ParseOutcome::Passed | ParseOutcome::ConfigsRejected(_) => PreflightCheck::Parsed,
-            ParseOutcome::PluginsRejected(_) => PreflightCheck::Skipped,
-        };
         let parse_only =
             "checked the plugins only with `kong config parse`, which runs no `init_worker`";
-        let coverage = match parsed {
-            ParseOutcome::Passed => parse_only.to_owned(),
+        let (check, coverage) = match parsed {
+            ParseOutcome::Passed => (PreflightCheck::Parsed, parse_only.to_owned()),
             ParseOutcome::ConfigsRejected(reason) => {
+                // The file that kctl has generated contains placeholders, which Kong may reject. So
+                // fail only if the error is inside a plugin's `config`.
                 if self.has_configs_outside_file() {
                     existing_configs::check_parse_error(self.existing_configs, &reason)?;
                 }
-                format!("{parse_only}, and did not check their configurations")
+                let coverage = format!("{parse_only}, and did not check their configurations");
+                (PreflightCheck::Parsed, coverage)
             }
+            // An error about Kong's licence says nothing about the plugins.
             ParseOutcome::PluginsRejected(reason) if kong_messages::is_about_licence(&reason) => {
-                "checked neither the plugins nor their configurations before the reload".to_owned()
+                let coverage =
+                    "checked neither the plugins nor their configurations before the reload";
+                (PreflightCheck::Skipped, coverage.to_owned())
             }
             ParseOutcome::PluginsRejected(reason) => {
                 return Err(unconfirmed_rejection(&obstacle, reason));

@@ -91,6 +91,7 @@ struct SessionEntry {
     boot: u64,
     /// Identifies the agent's process.
     instance: u64,
+    /// Ends the stream's task, which holds this token as [`SessionHandle::replaced`].
     ended: CancellationToken,
     /// Boxed, because the channel of each of thousands of agents has room for dozens of requests.
     requests: mpsc::Sender<Box<AgentRequest>>,
@@ -182,9 +183,9 @@ impl Inventory {
         now: Timestamp,
     ) -> Result<(), Fault> {
         let has_other_agent = self.lock().sessions.get(node).is_some_and(|session| {
-            let is_displaced = session.boot > boot;
+            let is_older_start = session.boot > boot;
             let is_other_process = session.boot == boot && session.instance != instance;
-            is_displaced || is_other_process
+            is_older_start || is_other_process
         });
         if !has_other_agent {
             return Ok(());
@@ -382,8 +383,8 @@ impl Inventory {
     /// Records that the node's agent was rejected.
     pub fn record_rejection(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
-        // The mark of a cloned node expires. Renew it, because the stored report came from the
-        // other copy of the agent, and says nothing about the copy that is rejected now.
+        // A node counts as cloned only for a limited time. Extend that time, because the stored
+        // report came from the other copy of the agent, and says nothing about the rejected copy.
         if inner.fleet.is_cloned(node, refused.since) {
             inner.fleet.clones.insert(node.clone(), refused.since);
         }
@@ -421,11 +422,12 @@ impl Inventory {
             return;
         }
         if let Some(report) = inner.fleet.reports.get_mut(&handle.node) {
-            // Show at once that a suspected node is back.
-            let was_suspect = now.since(report.last_seen) >= crate::rollout::fleet::SUSPECT_MS;
+            // Operations name a node that has long been silent as a reason to wait. Wake the
+            // watchers only for such a node, so that its return shows at once.
+            let was_long_silent = now.since(report.last_seen) >= crate::rollout::fleet::SUSPECT_MS;
             report.last_seen = now;
             report.lease_until = now.plus_ms(LEASE_MS);
-            if was_suspect {
+            if was_long_silent {
                 drop(inner);
                 self.notify_watchers();
             }

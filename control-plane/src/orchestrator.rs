@@ -92,22 +92,13 @@ async fn lead(
         publish_report(report, plan.report);
 
         let planning_time = round_start.elapsed();
-        // `Settle` records whether nodes have passed or failed their step.
-        let has_node_results = plan
-            .commands
-            .iter()
-            .any(|c| matches!(c, Command::Settle { .. }));
         if plan.commands.is_empty() {
             rejected_rounds = 0;
         } else {
+            let has_node_results = plan.commands.iter().any(records_node_results);
             match consensus.propose(plan.commands).await {
                 Ok(outcomes) => {
-                    let has_progress = outcomes.iter().any(Result::is_ok);
-                    rejected_rounds = if has_progress {
-                        0
-                    } else {
-                        rejected_rounds.saturating_add(1)
-                    };
+                    rejected_rounds = count_rejected_rounds(rejected_rounds, &outcomes);
                     log_outcomes(outcomes, rejected_rounds);
 
                     back_off_after_rejections(rejected_rounds).await;
@@ -131,6 +122,20 @@ async fn lead(
         // Every report wakes this loop. The pause avoids planning a large fleet anew for each of
         // its nodes.
         tokio::time::sleep(planning_time.min(MAX_ROUND_PAUSE)).await;
+    }
+}
+
+/// Whether the command records that nodes have passed or failed their step.
+fn records_node_results(command: &Command) -> bool {
+    matches!(command, Command::Settle { .. })
+}
+
+/// The number of rejected rounds in a row, after a round with these outcomes.
+fn count_rejected_rounds(before: u32, outcomes: &[Result<Vec<Event>, Rejection>]) -> u32 {
+    if outcomes.iter().any(Result::is_ok) {
+        0
+    } else {
+        before.saturating_add(1)
     }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! In Kong's hybrid mode, data planes get their configuration from a Kong control plane, which may
 //! be in another group or have no agent at all. "Control plane" means Kong's in this file.
+//!
+//! With `--configs-gone`, the user asserts that they have deleted the configurations themselves.
 
 use std::collections::BTreeSet;
 
@@ -187,6 +189,7 @@ fn configs_gone_hint(sources: &ViewSources<'_>, removal: &Operation) -> String {
 }
 
 /// Rejects the removal if a live data plane still has the plugin in its cached configuration.
+/// Nodes that are leaving the cluster do not count.
 fn ensure_not_cached(sources: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
     let Operation { plugin, group, .. } = removal;
     let live_nodes = sources

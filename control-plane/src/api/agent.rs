@@ -46,7 +46,7 @@ use handshake::ConnectedAgent;
 /// The interval of heartbeats with few agents.
 const MIN_HEARTBEAT_MS: u32 = 2_000;
 /// The interval of heartbeats with many agents. It is half of an agent's lease for writing to Kong,
-/// and half of the silence after which a node counts as suspect.
+/// and half of the silence after which operations name a node as a reason to wait.
 const MAX_HEARTBEAT_MS: u32 = 5_000;
 /// Most heartbeats a second that the leader wants to receive. They take a few hundredths of a core.
 const MAX_HEARTBEATS_PER_SECOND: u32 = 1_000;
@@ -313,18 +313,14 @@ impl AgentStream {
                 changed = updates.changed() => {
                     changed.map_err(|_| SessionEnded)?;
                     let latest = updates.borrow_and_update().clone();
-                    // An agent of level 1 ends the session at a message that it does not know.
-                    let can_read_trust = level >= Some(Level::TWO);
-                    if can_read_trust && latest.trusted != last_sent.trusted_authorities {
-                        last_sent.trusted_authorities.clone_from(&latest.trusted);
-                        let trusted = latest.trusted.to_string();
-                        self.send(ToAgent::Trust(pb::Trust { trusted })).await?;
-                    }
+                    Box::pin(self.send_changed_trust(level, &latest.trusted, &mut last_sent))
+                        .await?;
                     Box::pin(self.send_changes(agent, level, latest.members, &mut last_sent))
                         .await?;
                 }
                 request = agent.requests.recv() => {
                     let Some(request) = request else { break };
+                    // `register` builds the message, and remembers who waits for its answer.
                     self.send(agent.reference_queries.register(*request)).await?;
                 }
                 body = receive(incoming) => {
@@ -332,6 +328,23 @@ impl AgentStream {
                     Box::pin(self.handle_message(agent, body, &mut welcome)).await?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Sends the agent the cluster's certificate authorities, if they changed.
+    async fn send_changed_trust(
+        &self,
+        level: Option<Level>,
+        authorities: &Arc<str>,
+        last_sent: &mut LastSent,
+    ) -> Result<(), SessionEnded> {
+        // An agent of level 1 ends the session at a message that it does not know.
+        let can_read_trust = level >= Some(Level::TWO);
+        if can_read_trust && *authorities != last_sent.trusted_authorities {
+            last_sent.trusted_authorities.clone_from(authorities);
+            let trusted = authorities.to_string();
+            self.send(ToAgent::Trust(pb::Trust { trusted })).await?;
         }
         Ok(())
     }
@@ -376,7 +389,8 @@ impl AgentStream {
     /// Ends the session, and tells the agent of a permanent node that it was decommissioned. An
     /// ephemeral node was only presumed gone: its agent reconnects and registers anew.
     async fn end_session_of_absent_node(&self, agent: &ConnectedAgent) -> Result<(), SessionEnded> {
-        // Only the nonce of an ephemeral node names a group.
+        // The nonce is the random id of the agent's installation. Only that of an ephemeral node,
+        // such as a pod, includes a group.
         let is_ephemeral = nonce::group(&agent.identity.nonce).is_some();
         if !is_ephemeral {
             let node = &agent.handle.node;
@@ -492,6 +506,7 @@ impl AgentStream {
                     );
                     SessionEnded
                 })?;
+                // Update the node's replicated record first, if the facts about its Kong changed.
                 Box::pin(self.register(&agent.handle.node, &agent.identity, &status))
                     .await
                     .map_err(|_| SessionEnded)?;

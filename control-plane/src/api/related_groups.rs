@@ -77,6 +77,7 @@ fn shared_database_note(state: &ClusterState, operation: &Operation) -> Option<S
         target,
         ..
     } = operation;
+    // Nodes that are leaving the cluster do not count.
     let staying_nodes = state.nodes.iter().filter(|(_, node)| node.is_staying());
     let databases: BTreeSet<&str> = staying_nodes
         .clone()
@@ -121,7 +122,9 @@ fn declarative_config_note(state: &ClusterState, operation: &Operation) -> Optio
     let has_dbless_node = state
         .nodes_of(group)
         .any(|(_, node)| node.facts.has_admin_api && node.facts.datastore.is_empty());
-    if !undoes_removal || !has_dbless_node || state.has_configs_in_files(group) {
+    let kctl_writes_files = state.has_configs_in_files(group);
+    let user_must_restore = undoes_removal && has_dbless_node && !kctl_writes_files;
+    if !user_must_restore {
         return None;
     }
     Some(format!(

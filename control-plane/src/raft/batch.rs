@@ -34,6 +34,7 @@ struct Batch {
     encoded: Vec<u8>,
     count: usize,
     level: Level,
+    /// Saves decoding `encoded` again. The first [`CommandBatch::take`] empties it.
     decoded: Mutex<Option<Commands>>,
 }
 
@@ -62,12 +63,12 @@ impl CommandBatch {
         }))
     }
 
-    /// The highest level that one of the commands needs.
+    /// The feature level (protocol version) that a member needs to understand all the commands.
     pub fn level(&self) -> Level {
         self.0.level
     }
 
-    /// Takes the commands to apply them.
+    /// Returns the commands. The first call takes the cached ones; later calls decode the bytes.
     ///
     /// # Errors
     /// If they were taken before and cannot be decoded again.

@@ -4,6 +4,9 @@
 //! - [`decide_arrival`] decides whether a connecting agent may take its node's name.
 //! - `plan_expiry` excuses a silent node from operations, and later forgets it.
 //! - `find_failure` and `check_nodes_remain` stop or delay an operation whose nodes have gone.
+//!
+//! To *excuse* a node is to let operations continue without it. A node has *vanished* if it ended
+//! unexpectedly after it was told to load a release.
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -183,6 +186,8 @@ fn plan_node_expiry(
     } else if is_excused {
         return None;
     } else {
+        // An absent node has probably ended, so missing it does not make an operation partial.
+        // Members below feature level 4 cannot store that.
         EphemeralChange::Excuse {
             start: start(),
             is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
@@ -215,12 +220,12 @@ pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
     if !churn::has_run_out_of_nodes(state, operation) {
         return None;
     }
-    // Any target node that is still there has failed or was excused. While it runs, nothing has to
-    // start a replacement, so waiting for a new node could last for ever.
-    if state
+    // A target node that is still there, and is not leaving, must have failed or been excused. No
+    // scheduler replaces a running pod, so waiting for a new node could last for ever.
+    let has_remaining_target = state
         .staying_nodes_of(&operation.group)
-        .any(|(node, _)| operation.target.includes(node))
-    {
+        .any(|(node, _)| operation.target.includes(node));
+    if has_remaining_target {
         return Some(Failure::new(
             Code::NO_NODES,
             "the nodes that have not gone have failed or were excused",

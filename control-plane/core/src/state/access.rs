@@ -3,13 +3,15 @@
 //!
 //! A cluster without encryption has none of this, and every caller may do everything.
 //!
-//! The state has hashes of tokens and the sealed keys of the authorities. It counts joins, so two
-//! joins with one use left give one certificate. The previous authority certifies a new one, so
-//! clients that know only the previous one still accept members.
+//! The replicated state has the hashes of tokens and the encrypted keys of the authorities. It also
+//! counts a token's uses, so if two machines race for the last one, only one gets a certificate.
+//! Each authority certifies its successor, so clients that know only the old one still accept
+//! members.
 //!
-//! Encrypting a running cluster takes two entries. `Secure` creates the authority, and all machines
-//! get certificates while plain connections still work. `Require` ends that. Addresses in files and
-//! in the consensus configuration keep `http://`; `Keys::always_encrypts` makes them mean TLS.
+//! Encrypting a running cluster takes two log entries. [`AccessChange::Secure`] creates the
+//! authority, and all machines get certificates while plain connections still work.
+//! [`AccessChange::Require`] then forbids those. Stored addresses keep their `http://`, but are
+//! dialled with TLS (`Keys::always_encrypts`).
 
 mod change;
 mod holders;

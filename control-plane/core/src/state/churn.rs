@@ -1,7 +1,9 @@
 //! Adjusts running operations when *ephemeral* nodes, such as pods, come and go (*churn*).
 //!
 //! An operation is a list of steps, each with an *entry* for each of its nodes. A *wave* is a step
-//! that enables the release on some nodes, and a *barrier* is the check that ends a step.
+//! that enables the release on some nodes, and a *barrier* is the check that ends a step. An entry
+//! gets a *grant* when its node is told to act, and then a *verdict*: verified, failed, or
+//! *excused*, which lets the operation continue without the node.
 //!
 //! The new release may be what killed a node, so a node that has gone must not count as evidence
 //! that the release works. Therefore
@@ -114,13 +116,17 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
         };
 
         if current.kind != StepKind::Enable {
-            // Staging and the preflight are for all nodes.
+            // All nodes fetch and test the release before the first wave.
             copy_waiting_nodes(later, current);
-        } else if move_one_waiting_node(later, current) {
+            continue;
+        }
+
+        let is_refilled = move_one_waiting_node(later, current);
+        if is_refilled {
             // If a person has approved this wave, that was for the nodes that have gone.
             operation.interventions.promoted = None;
-            // The nodes of the first wave have another kind of preflight, so this node's spec may
-            // change.
+            // The first wave tests the release more thoroughly, so the move may change the node's
+            // desired state. Each such change needs a new generation number.
             state.generation = at.index;
         }
     }
@@ -161,7 +167,8 @@ fn move_one_waiting_node(later_steps: &mut [Step], empty_wave: &mut Step) -> boo
 /// Whether the operation is an install among ephemeral nodes, and its current step has no node but
 /// excused ones.
 fn has_empty_step(operation: &Operation) -> bool {
-    if operation.churn.is_none() {
+    let involves_ephemeral_nodes = operation.churn.is_some();
+    if !involves_ephemeral_nodes {
         return false;
     }
     let Some(step) = operation.current_step() else {
@@ -178,7 +185,7 @@ fn has_empty_step(operation: &Operation) -> bool {
 }
 
 /// Whether the current step has no node, and no node of an earlier wave is left to show that the
-/// release runs.
+/// release runs. Nodes that are leaving the cluster do not count.
 pub(crate) fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) -> bool {
     has_empty_step(operation)
         && !state

@@ -42,6 +42,7 @@ pub(super) struct ConfigUpdate {
     pub approved_fingerprint: Option<String>,
     /// The revision that must still be the newest, if any.
     pub base: Option<u32>,
+    /// Whether harm to clients after the change is ignored, reported or rolled back.
     pub check: TrafficCheck,
 }
 
@@ -53,6 +54,7 @@ impl Api {
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
         let may_retry = update.approved_fingerprint.is_none();
+        // The last attempt follows the loop, and returns its result in any case.
         for _ in 1..MAX_ATTEMPTS {
             match self.try_apply(update.clone()).await {
                 Err(fault) if may_retry && fault.code == Code::CONFIG_CHANGED => {}

@@ -76,7 +76,8 @@ impl Api {
             .filter_map(|entry| entry.id.clone())
             .collect();
 
-        // A plugin that was removed and installed anew has lost its former configurations.
+        // A configuration is outdated if its plugin was removed and installed anew after the set
+        // was stored. The removal has deleted it, so drop it from both sets.
         self.consensus.with_state(|state| {
             let Some(record) = state.groups.get(group) else {
                 return;
@@ -112,7 +113,7 @@ impl Api {
         let parents = current_set.parents.into_iter().chain(old_set.parents);
         Ok(exchange::Request {
             entries: old_set.entries,
-            // Without tags, the prune applies to all managed configurations.
+            // Delete all other managed configurations. The empty set means: whatever their tags.
             prune: Some(BTreeSet::new()),
             parents: Some(parents.collect()),
             ..exchange::Request::default()

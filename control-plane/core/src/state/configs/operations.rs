@@ -124,7 +124,8 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
         .configs
         .finishing
         .insert(operation.plugin.to_string(), former);
-    // With a new grant, only a comparison that begins from now on counts.
+    // The applier, the node that writes the configurations, quotes its grant (a log position) in
+    // each report. With a new grant, only a comparison that begins from now on counts.
     if let Some((_, grant)) = &mut group.configs.applier {
         *grant = at.grant();
     }
@@ -153,8 +154,8 @@ fn has_loaded_older_release(operation: &Operation) -> bool {
         && !operation.dispatched_nodes(&[StepKind::Restore]).is_empty()
 }
 
-/// Finds the release that the nodes ran before their present one. Agents need its schema, to tell
-/// the fields that the plugin has just gained from drift.
+/// Finds the release that the nodes ran before their present one. Agents need its schema to see
+/// which fields are new. Otherwise they would take those for changes that others made in Kong.
 fn find_replaced_release(group: &Group, operation: &Operation) -> Option<Digest> {
     match operation.kind {
         OperationKind::Remove => Some(operation.release),

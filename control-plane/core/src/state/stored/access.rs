@@ -1,5 +1,5 @@
 //! Tokens, certificate authorities and the joins of nodes. Of a token only the hash is stored, and
-//! the key of an authority is sealed.
+//! the key of an authority is encrypted (*sealed*).
 //!
 //! [`crate::state::access`] has the rules that change this data.
 
@@ -33,7 +33,7 @@ pub struct Access {
 pub struct Admission {
     /// The group that the token was for.
     pub group: GroupName,
-    /// See [`kctl_shared::certificate::Holder::installation`].
+    /// The hash of the agent's random id. It tells two machines with one node id apart.
     pub installation: Option<Digest>,
 }
 

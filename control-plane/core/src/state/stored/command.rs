@@ -4,7 +4,10 @@
 //! one. `apply` rejects the command if the operation has moved on since.
 //!
 //! An *entity* is a plugin configuration in Kong, and the *applier* is the node that changes
-//! entities. A *barrier* is the check that ends a step.
+//! entities. A *barrier* is the check that ends a step. *Sealed* means encrypted.
+//!
+//! A [`Grant`] is the log position of the command that allowed a node to act. The node quotes it in
+//! its report, and a field `answer` holds that quoted grant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -226,7 +229,8 @@ pub enum Command {
         refused: BTreeMap<String, Failure>,
         except: BTreeSet<String>,
     },
-    /// Ends the watch of the newest revision on traffic, or records that it cannot be undone.
+    /// Stops checking traffic for harm from the newest revision of the configurations, or records
+    /// that the revision cannot be undone.
     ConcludeWatch {
         group: GroupName,
         revision: u32,
@@ -252,11 +256,12 @@ pub enum Command {
     },
     /// All members support this level. It never falls again.
     RaiseFeatureLevel { level: Level },
-    /// All members have a new key in their `sealing_key_file`. It replaces the recorded key
-    /// `replaces`, and with `minted` the one of [`Self::MintSealingKey`].
+    /// All members have a new key in their `sealing_key_file`.
     ChangeSealingKey {
         sealing: Sealing,
+        /// Identifies the recorded key that the new one replaces.
         replaces: Option<String>,
+        /// Whether the new key also replaces the one from [`Self::MintSealingKey`].
         minted: bool,
     },
 }

@@ -93,16 +93,16 @@ impl OperationAction {
     }
 }
 
-/// The id that a verb applies to. The operations of a batch move together, so it is that of the
-/// batch if there is one.
+/// The id that a verb applies to. Operations that were started together form a *batch* and move
+/// together, so this is the batch's id if there is one, and otherwise the id in the URL.
 fn target_id(request: &PageRequest) -> &str {
-    let batch = request
+    let operation = request
         .running_operations()
-        .find(|operation| operation.id == request.name)
-        .map(|operation| operation.batch.as_str());
-    batch
-        .filter(|batch| !batch.is_empty())
-        .unwrap_or(&request.name)
+        .find(|operation| operation.id == request.name);
+    match operation {
+        Some(operation) if !operation.batch.is_empty() => &operation.batch,
+        _ => &request.name,
+    }
 }
 
 /// A warning if the verb also reaches other operations of the plan's batch.

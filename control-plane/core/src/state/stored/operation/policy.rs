@@ -1,7 +1,8 @@
 //! The policy of an operation: how it proceeds from wave to wave, and what happens when nodes fail.
 //!
-//! The leader resolves percentages to numbers before it proposes the operation, and the numbers
-//! travel in it.
+//! A *wave* is a step that changes one batch of nodes. The leader *dispatches* a node, which lets
+//! it act, and later records its *verdict*: verified, failed, or *excused* (left out). A *barrier*
+//! is the check that ends a step. A person *promotes* a wave to let the next step begin at once.
 
 use std::collections::BTreeSet;
 
@@ -77,7 +78,7 @@ word_enum! {
 }
 
 word_enum! {
-    /// What the harm of a change on real traffic leads to; ordered by strictness.
+    /// What happens if traffic shows that a change harms clients; ordered by strictness.
     #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum TrafficCheck {
         /// Also for operations that an older version started.
@@ -104,9 +105,9 @@ word_enum! {
 }
 
 word_enum! {
-    /// On which nodes the preflight starts a scratch Kong with the release. On the others it only
-    /// loads the plugin list. If that fails, a scratch Kong is started anyway, because loading
-    /// alone can be wrong in both directions.
+    /// Which nodes test the release by starting a second, temporary Kong. The other nodes only
+    /// load the plugin's code. That quick test can be wrong, so if it fails, they start such a Kong
+    /// too.
     #[derive(Default, Serialize, Deserialize)]
     pub enum Preflight {
         /// On the nodes of the first wave.
@@ -132,7 +133,11 @@ impl Operation {
     /// What the failures of `step` lead to; `None` if the barrier may be passed in spite of them.
     pub fn reaction_to_failures(&self, step: &Step) -> Option<OnFailure> {
         let failures = step.failed_nodes().count();
-        if failures == 0 || (failures <= self.policy.max_failures && !self.has_no_node_left()) {
+        if failures == 0 {
+            return None;
+        }
+        let are_tolerated = failures <= self.policy.max_failures && !self.has_no_node_left();
+        if are_tolerated {
             return None;
         }
         match self.policy.on_failure {

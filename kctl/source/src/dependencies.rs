@@ -84,6 +84,17 @@ enum SolverDecision {
 }
 
 impl SolverInput {
+    /// Parses the dependencies of the plugin `label`. Keeps an error for later, in `parse_error`.
+    fn parse_or_record_error(&mut self, label: &str, dependencies: &[String]) -> Vec<Requirement> {
+        match rocks::parse_requirements(label, dependencies) {
+            Ok(requirements) => requirements,
+            Err(fault) => {
+                self.parse_error.get_or_insert(fault);
+                Vec::new()
+            }
+        }
+    }
+
     /// Records the release of a plugin, which also satisfies a dependency on its own rock.
     fn add_package(&mut self, source: &Source, package: Package, label: &str) {
         self.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
@@ -159,6 +170,8 @@ impl FetchedSources {
             .await?
             .into_iter()
             .partition(is_replaced);
+        // Unless a lock file names the servers, take each library of a replaced plugin from the
+        // server that it came from before.
         if self.catalog.lock.is_none() {
             self.origins
                 .bind_libraries(&replaced, &mut self.catalog.servers)?;
@@ -239,50 +252,51 @@ impl FetchedSources {
             input.add_package(plugin, loaded.package, &label);
         }
 
-        // Read the rockspecs of the libraries, and that of the plugin if it is a rock or could not
-        // be packed without a build. A directory may have the rockspecs of other plugins too, so
-        // there only packing knows the right one.
+        // The plugin's own rockspec replaces what loading has found, if the plugin is a rock or
+        // cannot be loaded without a build. A directory may have the rockspecs of other plugins
+        // too, so there only loading knows the right one.
         let is_rock = plugin
             .path
             .extension()
             .is_some_and(|extension| extension == "rock");
         let reads_own_rockspec = (is_rock || needs_build) && !self.options.load.ignore_rockspec;
-        let own_path = reads_own_rockspec.then_some(&plugin.path);
-        for path in own_path.into_iter().chain(&plugin.dependencies) {
-            let Ok(info) = rocks::describe(path, self.catalog.lua()) else {
-                continue;
-            };
-            if Some(path) == own_path {
-                // The plugin's own rockspec replaces what packing found above.
-                label = format!("{} {}", info.name, info.version);
-                dependencies.clear();
-            }
-            dependencies.extend(info.dependencies);
-
-            let provider = Provider {
-                label: "the command".into(),
-                version: RockVersion::parse(&info.version),
-            };
-            // A downloaded rock may have a namespace, as in `USER/NAME`.
-            let name = match self.rocks.iter().find(|rock| rock.path == *path) {
-                Some(downloaded) => downloaded.entry.full_name(),
-                None => info.name,
-            };
-            input.command_rocks.push((name, provider));
+        if reads_own_rockspec && let Ok(info) = rocks::describe(&plugin.path, self.catalog.lua()) {
+            label = format!("{} {}", info.name, info.version);
+            dependencies = info.dependencies;
+            self.add_command_rock(&plugin.path, info.name, &info.version, input);
         }
 
-        let mut requirements = match rocks::parse_requirements(&label, &dependencies) {
-            Ok(requirements) => requirements,
-            Err(fault) => {
-                input.parse_error.get_or_insert(fault);
-                Vec::new()
+        for library_path in &plugin.dependencies {
+            if let Ok(info) = rocks::describe(library_path, self.catalog.lua()) {
+                // If the command names the plugin again as a library, the list starts over.
+                if reads_own_rockspec && *library_path == plugin.path {
+                    dependencies.clear();
+                }
+                dependencies.extend(info.dependencies);
+                self.add_command_rock(library_path, info.name, &info.version, input);
             }
-        };
+        }
+
+        let mut requirements = input.parse_or_record_error(&label, &dependencies);
         requirements.extend(self.list_named_libraries(plugin));
         input.roots.push(Root {
             label,
             requirements,
         });
+    }
+
+    /// Records that the command brings the rock at `path`, so that the solver need not find it.
+    fn add_command_rock(&self, path: &Path, name: String, version: &str, input: &mut SolverInput) {
+        let provider = Provider {
+            label: "the command".into(),
+            version: RockVersion::parse(version),
+        };
+        // A downloaded rock may have a namespace, as in `USER/NAME`.
+        let full_name = match self.rocks.iter().find(|rock| rock.path == path) {
+            Some(downloaded) => downloaded.entry.full_name(),
+            None => name,
+        };
+        input.command_rocks.push((full_name, provider));
     }
 
     /// The rocks that the command line names after this plugin, or after one of its files.

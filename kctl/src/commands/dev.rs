@@ -145,15 +145,13 @@ async fn down(dir: &Path) -> Outcome {
 }
 
 async fn run_in_foreground(args: &DevArgs) -> Outcome {
-    let temporary = match &args.dir {
-        Some(_) => None,
-        None => Some(tempfile::Builder::new().prefix("kctl-dev-").tempdir()?),
+    let (dir, temporary) = match &args.dir {
+        Some(dir) => (dir.clone(), None),
+        None => {
+            let temporary = tempfile::Builder::new().prefix("kctl-dev-").tempdir()?;
+            (temporary.path().to_owned(), Some(temporary))
+        }
     };
-    let dir = args
-        .dir
-        .clone()
-        .or_else(|| temporary.as_ref().map(|t| t.path().to_owned()))
-        .unwrap_or_default();
     let plan = make_plan(args, dir).await?;
 
     eprintln!(
@@ -171,6 +169,7 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
         shutdown.clone(),
     ));
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    // With `--once`, the demo ends by itself. Otherwise, Ctrl-C is the normal way to stop.
     let once = args.once;
     let outcome = tokio::select! {
         outcome = run_demo(&plan, once) => outcome,

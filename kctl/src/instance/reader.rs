@@ -1,5 +1,5 @@
 //! Reads the Lua files of a package token by token, and finds the expressions that name modules or
-//! the plugin. [`super::rename`] edits them for `--as`.
+//! the plugin. [`super::rename`] edits them when `--as` installs a plugin under another name.
 //!
 //! It knows scopes but no control flow: a variable has the value of the nearest assignment above.
 //! [`super::expression`] evaluates the expressions. In this file, `at` is the index of a token.
@@ -7,6 +7,17 @@
 //! A [`Value`] is a list of concatenated [`Piece`]s, such as a string literal or an unknown part. A
 //! *loader* is `require`, or a function that passes its first argument to `require`. A `file` is an
 //! index into the list of [`Chunk`]s.
+//!
+//! For example:
+//!
+//! ```lua
+//! local prefix = "kong.plugins.auth."
+//! local function import(name) return require(name) end
+//! import(prefix .. "util")
+//! ```
+//!
+//! In line 2, `name` has the value `Piece::Parameter("import")`. That value reaches `require`, so
+//! `import` becomes a loader. Line 3 then names a module, whose pieces are the two string literals.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +27,8 @@ use super::expression::{Piece, Place, TableFields, Value};
 
 /// The longest name of a function to look for, such as `a.b:c`, in tokens.
 const MAX_NAME_TOKENS: usize = 16;
+/// The nesting depth of an expression that is not part of another one.
+const OUTERMOST: usize = 0;
 
 /// A file with its path relative to a Lua root. Only Lua files have tokens.
 pub(super) struct Chunk<'a> {
@@ -179,9 +192,7 @@ impl<'a, 'f> Reader<'a, 'f> {
 
     fn run(mut self) -> (Names<'a>, TableFields<'a>) {
         for (at, token) in self.chunks[self.file].tokens.iter().enumerate() {
-            while let Some(assignment) = self.pending.pop_if(|pending| pending.end <= at) {
-                self.bind(assignment.name, assignment.binding, assignment.value);
-            }
+            self.complete_assignments(at);
             match token {
                 Token::Sign(b'{') => self.open_scope(ScopeKind::Table, Vec::new()),
                 Token::Name("if" | "repeat") => self.open_scope(ScopeKind::Block, Vec::new()),
@@ -201,12 +212,19 @@ impl<'a, 'f> Reader<'a, 'f> {
         (self.names, self.assigned_fields)
     }
 
+    /// Sets the variables of the assignments whose expressions have ended before the token `at`.
+    fn complete_assignments(&mut self, at: usize) {
+        while let Some(assignment) = self.pending.pop_if(|pending| pending.end <= at) {
+            self.bind(assignment.name, assignment.binding, assignment.value);
+        }
+    }
+
     pub fn token(&self, at: usize) -> Option<&'a Token<'a>> {
         self.chunks[self.file].tokens.get(at)
     }
 
-    fn token_before(&self, at: usize, distance: usize) -> Option<&'a Token<'a>> {
-        self.token(at.checked_sub(distance)?)
+    fn tokens_before(&self, at: usize) -> &'a [Token<'a>] {
+        &self.chunks[self.file].tokens[..at]
     }
 
     /// The token after this one, or after the brackets that it opens.
@@ -275,13 +293,19 @@ impl<'a, 'f> Reader<'a, 'f> {
 
     /// Sets a variable in the scope that owns it. Globals are kept in the scope of the file.
     fn bind(&mut self, name: &'a str, binding: Binding, value: Value<'a>) {
-        let owns = |scope: &Scope<'_>| {
-            scope.kind != ScopeKind::Table
-                && (binding == Binding::Declare || scope.values.contains_key(name))
+        let is_target = |scope: &Scope<'_>| match (scope.kind, binding) {
+            // A table constructor has fields, but no variables.
+            (ScopeKind::Table, _) => false,
+            (_, Binding::Declare) => true,
+            (_, Binding::Assign) => scope.values.contains_key(name),
         };
         let file_scope = 0;
-        let owner = self.scopes.iter().rposition(owns).unwrap_or(file_scope);
-        self.scopes[owner].values.insert(name, value);
+        let innermost_target = self
+            .scopes
+            .iter()
+            .rposition(is_target)
+            .unwrap_or(file_scope);
+        self.scopes[innermost_target].values.insert(name, value);
     }
 
     fn open_scope(&mut self, kind: ScopeKind, unknown_variables: Vec<&'a str>) {
@@ -301,7 +325,7 @@ impl<'a, 'f> Reader<'a, 'f> {
         if self.scopes.len() <= 1 {
             return;
         }
-        // A table with `fields` is a schema.
+        // A table with the key `fields` is a Kong schema, so its `name` may be the plugin's.
         if let Some(mut scope) = self.scopes.pop()
             && scope.kind == ScopeKind::Table
             && scope.values.contains_key("fields")
@@ -333,33 +357,43 @@ impl<'a, 'f> Reader<'a, 'f> {
             )
         };
         let name_length = (at + 1..).take(MAX_NAME_TOKENS).take_while(is_name).count();
-        let open = at + 1 + name_length;
-        let parameters = self.read_name_list(open + 1);
-        let name = match (
-            self.token_before(at, 3),
-            self.token_before(at, 2),
-            self.token(at + 1),
-        ) {
-            // `function name(`
-            (.., Some(Token::Name(name))) if open == at + 2 => Some(*name),
-            // `local name = function(`
-            (Some(Token::Name("local")), Some(Token::Name(name)), _) => Some(*name),
-            _ => None,
-        };
+        let opening_parenthesis = at + 1 + name_length;
+        let parameters = self.read_name_list(opening_parenthesis + 1);
 
-        let first = parameters.first().copied();
+        let first_parameter = parameters.first().copied();
         self.open_scope(ScopeKind::Function, parameters);
-        if let Some(name) = name
-            && let Some(first) = first
+        if let Some(function) = self.find_function_variable(at, name_length)
+            && let Some(parameter) = first_parameter
         {
-            self.bind(first, Binding::Declare, vec![Piece::Parameter(name)]);
+            self.bind(
+                parameter,
+                Binding::Declare,
+                vec![Piece::Parameter(function)],
+            );
+        }
+    }
+
+    /// The variable that holds the function whose keyword is at `at`. `name_length` counts the
+    /// tokens between that keyword and the parameters.
+    fn find_function_variable(&self, at: usize, name_length: usize) -> Option<&'a str> {
+        // `function name(`
+        if name_length == 1
+            && let Some(Token::Name(name)) = self.token(at + 1)
+        {
+            return Some(*name);
+        }
+        // `local name = function(`
+        match self.tokens_before(at) {
+            [.., Token::Name("local"), Token::Name(name), _] => Some(*name),
+            _ => None,
         }
     }
 
     /// Declares the variables of `local a` or `local a, b = …` with unknown values.
     /// [`Self::read_assignment`] handles `local a = …`.
     fn read_declaration(&mut self, at: usize) {
-        if self.token(at + 2) != Some(&Token::Assign) {
+        let is_single_assignment = self.token(at + 2) == Some(&Token::Assign);
+        if !is_single_assignment {
             for name in self.read_name_list(at + 1) {
                 self.bind(name, Binding::Declare, vec![Piece::Unknown]);
             }
@@ -368,21 +402,23 @@ impl<'a, 'f> Reader<'a, 'f> {
 
     /// Reads `key = value`, which sets a variable or a field. `at` is the `=`.
     fn read_assignment(&mut self, at: usize) {
-        let Some(Token::Name(key)) = self.token_before(at, 1) else {
+        let [before_key @ .., Token::Name(key)] = self.tokens_before(at) else {
             return;
         };
-        let (value, end) = self.evaluate(at + 1, 0);
+        let (value, end) = self.evaluate(at + 1, OUTERMOST);
         if is_plugin_name_constant(key) {
             self.names.plugin.push(value.clone());
         }
 
+        // `{ key = value }`
         if let Some(scope) = self.scopes.last_mut()
             && scope.kind == ScopeKind::Table
         {
             scope.values.insert(key, value.clone());
             return self.note_field(key, value);
         }
-        let binding = match self.token_before(at, 2) {
+        let binding = match before_key.last() {
+            // `table.key = value`
             Some(Token::Sign(b'.')) => return self.note_field(key, value),
             // In `a, b = x, y` the value after `=` belongs to `a`, and in `for i = 1, 9` it is only
             // the start. Neither is tracked.
@@ -410,19 +446,19 @@ impl<'a, 'f> Reader<'a, 'f> {
     /// Records the key if the name begins `ngx.shared[…]`, or the module if it is a call that loads
     /// one.
     fn read_name_use(&mut self, at: usize, name: &'a str) {
-        let owner = match (self.token_before(at, 2), self.token_before(at, 1)) {
+        let owner = match self.tokens_before(at) {
             // The definition of a function, or a method.
-            (_, Some(Token::Name("function") | Token::Sign(b':'))) => return,
-            (Some(Token::Name("_G")), Some(Token::Sign(b'.'))) => Owner::Variable,
-            (Some(Token::Name(table)), Some(Token::Sign(b'.'))) => Owner::Table(table),
-            (_, Some(Token::Sign(b'.'))) => Owner::Expression,
+            [.., Token::Name("function") | Token::Sign(b':')] => return,
+            [.., Token::Name("_G"), Token::Sign(b'.')] => Owner::Variable,
+            [.., Token::Name(table), Token::Sign(b'.')] => Owner::Table(table),
+            [.., Token::Sign(b'.')] => Owner::Expression,
             _ => Owner::Variable,
         };
         if owner == Owner::Table("ngx")
             && name == "shared"
             && self.token(at + 1) == Some(&Token::Sign(b'['))
         {
-            let (value, _) = self.evaluate(at + 2, 0);
+            let (value, _) = self.evaluate(at + 2, OUTERMOST);
             self.names.dicts.push(Argument { value, at });
         }
 
@@ -456,7 +492,7 @@ impl<'a, 'f> Reader<'a, 'f> {
             (Owner::Variable, _) if self.look_up_variable(name) == [Piece::Loader] => 0,
             _ => return None,
         };
-        let arguments = self.evaluate_arguments(at + 1, 0);
+        let arguments = self.evaluate_arguments(at + 1, OUTERMOST);
         let is_protected_call = matches!(name, "pcall" | "xpcall");
         if is_protected_call && arguments.first()?.value != [Piece::Loader] {
             return None;

@@ -137,7 +137,8 @@ impl<'a> Sources<'a> {
                 continue;
             }
 
-            // A module or a dictionary is reported once for the whole plugin.
+            // A module or a dictionary is reported once for the whole plugin. Computed requires
+            // all have the same message, but may load different modules, so each is reported.
             let requires = self.check_requires(file, scan, kong_includes);
             for finding in requires.into_iter().chain(self.check_dicts(file, scan)) {
                 let is_new = reported.insert((finding.rule.clone(), finding.message.clone()));
@@ -147,6 +148,8 @@ impl<'a> Sources<'a> {
             }
             findings.extend(check_risky_functions(file, scan));
         }
+
+        // Modules that this version of Kong lacks, and those that the plugin would shadow.
         findings.extend(self.find_gone_modules(&reachable, has_run));
         findings.extend(self.find_taken_modules());
         findings

@@ -40,8 +40,8 @@ impl Secrets {
             paths: extra_paths.collect(),
         };
         let path = ["config".to_owned()];
-        secrets.mark_record(&schema.config, &path);
-        secrets.mark_old_names(&schema.config, &path);
+        secrets.add_secrets_of_record(&schema.config, &path);
+        secrets.add_old_names_of_record(&schema.config, &path);
         secrets
     }
 
@@ -52,25 +52,26 @@ impl Secrets {
         }
     }
 
-    fn mark_record(&mut self, record: &Record, path: &[String]) {
+    fn add_secrets_of_record(&mut self, record: &Record, path: &[String]) {
         for (name, field) in &record.fields {
-            self.mark(field, child_path(path, name));
+            self.add_secrets_of_field(field, child_path(path, name));
         }
     }
 
-    fn mark(&mut self, field: &Field, path: Vec<String>) {
+    fn add_secrets_of_field(&mut self, field: &Field, path: Vec<String>) {
         match &field.kind {
             _ if field.is_secret() => self.paths.push(path),
-            Kind::Record(record) => self.mark_record(record, &path),
+            Kind::Record(record) => self.add_secrets_of_record(record, &path),
             Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
-                self.mark(inner, child_path(&path, "*"))
+                self.add_secrets_of_field(inner, child_path(&path, "*"))
             }
             _ => {}
         }
     }
 
-    /// Kong returns a secret under its old name too, which the schema does not mark.
-    fn mark_old_names(&mut self, record: &Record, path: &[String]) {
+    /// Adds the former names of renamed secret fields: Kong returns a secret under those too. This
+    /// must run after the present names have been added, because it looks them up.
+    fn add_old_names_of_record(&mut self, record: &Record, path: &[String]) {
         for (name, alias) in &record.aliases {
             let is_secret = match &alias.target {
                 AliasTarget::At(new) => new
@@ -83,15 +84,15 @@ impl Secrets {
             }
         }
         for (name, field) in &record.fields {
-            self.mark_old_names_in(field, &child_path(path, name));
+            self.add_old_names_of_field(field, &child_path(path, name));
         }
     }
 
-    fn mark_old_names_in(&mut self, field: &Field, path: &[String]) {
+    fn add_old_names_of_field(&mut self, field: &Field, path: &[String]) {
         match &field.kind {
-            Kind::Record(record) => self.mark_old_names(record, path),
+            Kind::Record(record) => self.add_old_names_of_record(record, path),
             Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
-                self.mark_old_names_in(inner, &child_path(path, "*"))
+                self.add_old_names_of_field(inner, &child_path(path, "*"))
             }
             _ => {}
         }

@@ -28,7 +28,7 @@ struct PendingDir {
 }
 
 /// A file or directory among the tests and vendored trees, which are read last.
-struct IgnoredEntry {
+struct DeferredEntry {
     disk_path: PathBuf,
     tree_path: Vec<u8>,
 }
@@ -45,7 +45,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
         tree_path: prefix.clone(),
         ancestors,
     }];
-    let mut ignored = Vec::new();
+    let mut deferred = Vec::new();
 
     while let Some(dir) = pending.pop() {
         if pending.len() > MAX_ENTRIES {
@@ -60,7 +60,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
                 continue;
             }
             if path::is_in_ignored_dir(&path_text) {
-                ignored.push(IgnoredEntry {
+                deferred.push(DeferredEntry {
                     disk_path: entry.path(),
                     tree_path,
                 });
@@ -71,7 +71,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
             }
         }
     }
-    read_ignored_dirs(ignored, tree);
+    read_deferred_entries(deferred, tree);
     Ok(String::from_utf8_lossy(&prefix).into_owned())
 }
 
@@ -131,11 +131,12 @@ fn sorted_entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Fault> {
 /// Adds the Lua files of tests and vendored trees, as far as the limits allow, because a rockspec
 /// may list some. Nothing there is an error. The deepest of these directories come first: they are
 /// more likely part of a library.
-fn read_ignored_dirs(mut pending: Vec<IgnoredEntry>, tree: &mut Tree) {
+fn read_deferred_entries(mut pending: Vec<DeferredEntry>, tree: &mut Tree) {
+    // `pop` takes the last entry, so this order puts the deepest first.
     pending.sort_by_key(|entry| entry.tree_path.iter().filter(|byte| **byte == b'/').count());
     // Walk depth first, and give up silently after `MAX_ENTRIES` entries.
     for _ in 0..MAX_ENTRIES {
-        let Some(IgnoredEntry {
+        let Some(DeferredEntry {
             disk_path,
             tree_path,
         }) = pending.pop()
@@ -155,7 +156,7 @@ fn read_ignored_dirs(mut pending: Vec<IgnoredEntry>, tree: &mut Tree) {
             names.retain(|name| !name.as_bytes().starts_with(b"."));
             names.sort();
             for name in &names {
-                pending.push(IgnoredEntry {
+                pending.push(DeferredEntry {
                     disk_path: disk_path.join(name),
                     tree_path: join(&tree_path, name),
                 });

@@ -96,8 +96,8 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
         Phase::parse(&operation.phase),
         Some(Phase::Failed | Phase::Aborted)
     );
-    if operation.kind == OperationKind::Remove || !is_unsuccessful || !is_fully_restored(operation)
-    {
+    let has_rolled_back = is_unsuccessful && is_fully_restored(operation);
+    if operation.kind == OperationKind::Remove || !has_rolled_back {
         return None;
     }
 
@@ -106,7 +106,7 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
         "" => format!("kctl runs {plugin} on no node"),
         version => format!("the nodes run {plugin} {version}"),
     };
-    let harm = if is_checked_from_rollback(operation) {
+    let harm = if has_traffic_summary_of_rollback(operation) {
         format!(" Meanwhile: {}.", operation.checked)
     } else {
         String::new()
@@ -118,7 +118,7 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
 
 /// Whether `operation.checked`, its latest sentence about traffic, describes the harm until the
 /// rollback. Otherwise the sentence is left from an earlier wave.
-fn is_checked_from_rollback(operation: &OperationView) -> bool {
+fn has_traffic_summary_of_rollback(operation: &OperationView) -> bool {
     if operation.checked.is_empty() {
         return false;
     }

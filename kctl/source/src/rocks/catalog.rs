@@ -263,7 +263,7 @@ impl Catalog {
     ) -> Result<Rock, Fault> {
         let name = file.to_string();
         let sha256 = Digest::of(bytes);
-        let mut origin = server.label.clone();
+        let mut recorded_server = server.label.clone();
         if let Some(lock) = &self.lock {
             let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
             let expected = locked
@@ -275,10 +275,11 @@ impl Catalog {
                 &sha256,
                 &expected,
             )?;
-            // Upgrades come from the origin. So record the lock's server, even if a bundle or
-            // another server has supplied the file this time.
-            if server.is_bundle() || self.servers.all().any(|named| named.label == locked.server) {
-                origin.clone_from(&locked.server);
+            // Later upgrades use the recorded server. So keep the lock's server if a bundle has
+            // supplied the file, or if the command still uses that server.
+            let uses_locked_server = self.servers.all().any(|named| named.label == locked.server);
+            if server.is_bundle() || uses_locked_server {
+                recorded_server.clone_from(&locked.server);
             }
         }
 
@@ -292,8 +293,8 @@ impl Catalog {
             return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
                 .hint("tell the publisher, or name another version"));
         }
-        // A rock that is built already needs no build, whatever its rockspec says. kctl rejects it
-        // only if it contains native code.
+        // `needs_build` holds the reason why kctl cannot pack the rock. If the rock is built
+        // already, its rockspec's reason no longer applies, and only native code is one.
         if file.is_built() {
             info.needs_build = RockContents::read(&path, self.lua())
                 .err()
@@ -304,7 +305,7 @@ impl Catalog {
             name: file.name.clone(),
             namespace: server.namespace.clone(),
             version: file.version.clone(),
-            server: origin,
+            server: recorded_server,
             file: name,
             sha256,
             license: info.license.clone(),

@@ -83,6 +83,70 @@ impl<'a> EntryBatch<'a> {
     }
 }
 
+/// Sorts entries into one shared batch, and a separate batch for each entry that cannot join it.
+#[derive(Default)]
+struct Batches<'a> {
+    /// In the order of their first entries.
+    all: Vec<EntryBatch<'a>>,
+    /// The position of the shared batch in `all`, once it exists.
+    shared_index: Option<usize>,
+    /// The rocks in the shared batch, by name.
+    shared_rocks: BTreeMap<String, Requirement>,
+}
+
+impl<'a> Batches<'a> {
+    /// Assigns a source to a batch, and returns that batch.
+    fn assign(
+        &mut self,
+        reference: &Reference,
+        servers: &[String],
+    ) -> Outcome<&mut EntryBatch<'a>> {
+        if !self.can_share(reference, servers)? {
+            let index = self.push_empty(servers);
+            return Ok(&mut self.all[index]);
+        }
+
+        if let Reference::Rock(rock) = reference {
+            self.shared_rocks
+                .entry(rock.name.clone())
+                .or_insert_with(|| rock.clone());
+        }
+        let index = match self.shared_index {
+            Some(index) => index,
+            None => self.push_empty(servers),
+        };
+        self.shared_index = Some(index);
+        Ok(&mut self.all[index])
+    }
+
+    /// Appends an empty batch, and returns its position.
+    fn push_empty(&mut self, servers: &[String]) -> usize {
+        self.all.push(EntryBatch::new(servers));
+        self.all.len() - 1
+    }
+
+    /// Whether a source can join the shared batch. A source that may be a bundle cannot.
+    fn can_share(&self, reference: &Reference, servers: &[String]) -> Outcome<bool> {
+        match reference {
+            // A request can have only one version of a rock.
+            Reference::Rock(rock) => {
+                let shared_rock = self.shared_rocks.get(&rock.name);
+                Ok(shared_rock.is_none_or(|shared| shared == rock))
+            }
+            Reference::Path(path) => {
+                let is_directory_or_rock = path.is_dir()
+                    || path
+                        .extension()
+                        .is_some_and(|e| e == "rock" || e == "rockspec");
+                // A request that names a rock downloads the dependencies of all its sources. Those
+                // of a local plugin may only come from servers that the user chose.
+                Ok(is_directory_or_rock && Servers::open(servers, &Terminal)?.is_chosen_by_user())
+            }
+            Reference::Url(_) => Ok(false),
+        }
+    }
+}
+
 /// The plugins that the cluster lacks, or has in another version: as lines of a plan, and packed
 /// for [`install`].
 ///
@@ -114,12 +178,13 @@ pub async fn resolve_missing(
             let entry = find_entry(&entries, package);
             check_version(entry, package)?;
 
-            // The entry may name a rock whose plugin was installed from a path. Only the packed
-            // release shows that the group has it already.
+            // An entry looks missing if it names a rock, but the rock's plugin was installed from
+            // a path under another name. Skip that entry if the group has the very same release.
             let current = find_installed(&installed, package.plugin.as_str());
             let has_release =
                 current.is_some_and(|current| current.digest == package.digest().to_string());
-            if has_release && find_installed(&installed, &entry.name).is_none() {
+            let is_entry_name_unknown = find_installed(&installed, &entry.name).is_none();
+            if has_release && is_entry_name_unknown {
                 continue;
             }
             installs.push(Install {
@@ -157,10 +222,7 @@ async fn batch_missing_entries<'a>(
     installed: &[PluginView],
     servers: &[String],
 ) -> Outcome<Vec<EntryBatch<'a>>> {
-    let mut batches: Vec<EntryBatch<'a>> = Vec::new();
-    // The position in `batches` of the shared request, once it exists.
-    let mut shared_index = None;
-    let mut shared_rocks = BTreeMap::new();
+    let mut batches = Batches::default();
     for entry in &files.plugins {
         let installed_plugin = find_installed(installed, &entry.name);
         if installed_plugin
@@ -175,19 +237,7 @@ async fn batch_missing_entries<'a>(
         };
         let reference = build_reference(entry, found_rock.as_ref())?;
 
-        let is_shared = try_join_shared_request(&reference, &mut shared_rocks, servers)?;
-        let index: usize = match shared_index {
-            Some(index) if is_shared => index,
-            _ => {
-                batches.push(EntryBatch::new(servers));
-                batches.len() - 1
-            }
-        };
-        if is_shared {
-            shared_index = Some(index);
-        }
-
-        let batch = &mut batches[index];
+        let batch = batches.assign(&reference, servers)?;
         batch.add(entry, reference);
         // The upgrade of an installed plugin must come from the server on which its rock was found.
         if installed_plugin.is_some()
@@ -196,33 +246,7 @@ async fn batch_missing_entries<'a>(
             batch.request.add_origin(origin);
         }
     }
-    Ok(batches)
-}
-
-/// Whether kctl resolves the dependencies of this source together with those of the others. A
-/// source that may be a bundle needs its own request. Records a shared rock in `shared_rocks`.
-fn try_join_shared_request(
-    reference: &Reference,
-    shared_rocks: &mut BTreeMap<String, Requirement>,
-    servers: &[String],
-) -> Outcome<bool> {
-    match reference {
-        // A request can have only one version of a rock, so another version needs its own request.
-        Reference::Rock(rock) => {
-            let first = shared_rocks
-                .entry(rock.name.clone())
-                .or_insert_with(|| rock.clone());
-            Ok(first == rock)
-        }
-        Reference::Path(path) => {
-            let is_no_bundle = path.is_dir()
-                || path
-                    .extension()
-                    .is_some_and(|e| e == "rock" || e == "rockspec");
-            Ok(is_no_bundle && Servers::open(servers, &Terminal)?.is_chosen_by_user())
-        }
-        Reference::Url(_) => Ok(false),
-    }
+    Ok(batches.all)
 }
 
 /// Whether a release has the version that the entry asks for, if it asks for one. An entry with

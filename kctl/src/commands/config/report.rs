@@ -36,7 +36,7 @@ pub struct DiffOutput {
     /// The revision that a change made.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
-    /// That revision after its watch on traffic.
+    /// That revision, with the result of checking traffic for harm from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<ConfigRevisionView>,
     /// The line to print after problems: [`UNCHANGED`], [`ONLY_INSTALLED`] or nothing.
@@ -87,6 +87,7 @@ impl DiffOutput {
         let masked_values = match files {
             Some(files) if files.show_env_values => EnvValues::default(),
             Some(files) => files.env_values.clone(),
+            // Even without files, this masks the values of the `DECK_` variables.
             None => EnvValues::new([]),
         };
         masked_values.mask(&mut comparison);
@@ -196,9 +197,10 @@ impl ProblemOutput {
     /// the request: `index` has the problem, and `other` is a second one that is involved.
     fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
         let mut message = problem.message;
+        let whole_entry = "";
         if let Some(other) = problem
             .other
-            .and_then(|index| files?.find_position(index, ""))
+            .and_then(|index| files?.find_position(index, whole_entry))
         {
             message += &format!("; see {}:{}", other.file, other.line);
         }

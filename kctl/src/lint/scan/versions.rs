@@ -4,6 +4,9 @@
 //!
 //! A `require` is *optional* inside a `pcall`, *conditional* inside a branch, and *deferred* inside
 //! a function. `has_run` tells whether a file ran when the linter loaded the plugin.
+//!
+//! `job.known` lists the modules and bundled plugins of this Kong. `job.beside` lists the modules
+//! that the user's sources have, but that packing has left out.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +46,7 @@ impl Sources<'_> {
         reachable: &BTreeSet<&str>,
         has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        let needed = self.find_needed_files(has_run);
+        let needed = self.find_files_used_on_this_kong(has_run);
         let has_computed_require = self.has_computed_require(&needed);
 
         let mut findings = Vec::new();
@@ -107,7 +110,7 @@ impl Sources<'_> {
 
     /// The files that the plugin needs on this version of Kong: those that were loaded, and those
     /// that it may require later without a `pcall`.
-    fn find_needed_files(&self, has_run: &dyn Fn(&str) -> bool) -> BTreeSet<&str> {
+    fn find_files_used_on_this_kong(&self, has_run: &dyn Fn(&str) -> bool) -> BTreeSet<&str> {
         self.reachable_by(|file, require| {
             let required_file = require
                 .module
@@ -121,7 +124,8 @@ impl Sources<'_> {
         })
     }
 
-    /// Whether the file can choose between the module and its replacement in this version.
+    /// Whether the `require` is only a fallback for other versions of Kong: the file can avoid it,
+    /// and also requires the module that replaces `module` in this version.
     fn is_fallback(&self, require: &Require, module: &str, file: &Scan) -> bool {
         let replaces =
             |other: &str| self.job.known.has_module(other) && KnownKong::may_replace(other, module);

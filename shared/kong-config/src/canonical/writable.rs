@@ -113,6 +113,7 @@ impl ConfigBuilder {
                 self.unresolved_masks.push(path.to_owned());
                 return Value::Null;
             };
+            // Continue as if the user had written Kong's value, which needs no further look-up.
             return self.build_value(field, live, None, path);
         }
 

@@ -10,6 +10,9 @@
 //! 2. Make each change twice: as a patch of the text, and in a copy of the parsed values.
 //! 3. Parse the patched text, and accept it only if it equals that copy. YAML anchors and text
 //!    blocks can make a local patch change other values; such an edit fails.
+//!
+//! kctl tags the rows that it writes, so `has_tag` tells them from those of the file's owner. A
+//! [`Path`] leads to an entity inside the file, as pairs of a list's name and a position in it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -437,14 +440,17 @@ fn patch_lists_or_explain<T>(
     }
 
     // Bisect for the shortest prefix of the lists that fails. Its last list is the cause.
-    let prefix_ends: Vec<usize> = (0..lists.len() - 1).collect();
-    let first_failure = prefix_ends.partition_point(|end| change(&lists[..=*end]).is_some());
+    // All lists together are known to fail, so the last index needs no test.
+    let indices: Vec<usize> = (0..lists.len() - 1).collect();
+    let succeeds_up_to = |last: &usize| change(&lists[..=*last]).is_some();
+    let first_failure = indices.partition_point(succeeds_up_to);
     let (path, _) = lists[first_failure];
     Err(unsafe_edit_error(document, path))
 }
 
 fn unsafe_edit_error(document: &Document, path: &Path) -> DeclarativeError {
     let entity = document.nearest_layout(path);
+    // Point at the key `plugins`, or at the YAML merge key `<<` through which the entity gets it.
     let field = document
         .field(entity, "plugins")
         .or_else(|| document.field(entity, "<<"));

@@ -18,7 +18,8 @@ use crate::rockspec::Rockspec;
 use crate::tree::{Body, Node, Tree};
 use crate::{check, extras};
 
-/// A tree, and the plugin's own files, already taken out of it.
+/// The sources to search. The *tree* is the user's directory or archive in memory. The contents of
+/// the plugin's own files have been moved from there to `files`.
 #[derive(Debug)]
 pub(super) struct Source<'a> {
     pub tree: &'a Tree,

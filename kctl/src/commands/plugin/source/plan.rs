@@ -31,7 +31,9 @@ fn describe_provided_rocks(resolution: &Resolution) -> Vec<String> {
         }
     }
 
-    if !lines.is_empty() {
+    // A guess about Kong's rocks is worth a warning only if a dependency relies on the nodes.
+    let has_provided_rocks = !lines.is_empty();
+    if has_provided_rocks {
         let guessed = kongs.iter().filter(|kong| kong.is_guessed());
         lines.extend(guessed.map(|kong| {
             format!(

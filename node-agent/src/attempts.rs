@@ -1,4 +1,4 @@
-//! The agent's memory of what it has tried for each plugin. It is part of the ledger.
+//! The agent's memory of what it has tried for each plugin. It is part of its state file.
 //!
 //! A *grant* is the position in the Raft log that allowed the node to change a plugin. Under one
 //! grant, a try ends in one of three ways:
@@ -10,7 +10,7 @@
 //! Several plugins may share a preflight or a reload. If that fails, they are retried *alone*, to
 //! find the faulty one.
 //!
-//! A preflight has one of two levels (`how`): `Parse` only loads the plugins, and `Boot` also
+//! A preflight has one of two levels: `Parse` only loads the plugins, and `Boot` also
 //! starts a Kong. Wherever a tested release is an `Option`, `None` stands for the plugin's removal.
 #![deny(clippy::disallowed_methods)]
 
@@ -86,14 +86,14 @@ struct Attempt {
 /// A passed preflight that tested changes of several plugins at once.
 #[derive(Clone, Debug, PartialEq)]
 struct SharedPass {
-    how: Preflight,
+    level: Preflight,
     /// The changes that were tried; `None`: the list was without the plugin.
     releases: BTreeMap<PluginName, Option<ReleaseRef>>,
 }
 
 impl Attempt {
-    fn has_passed_alone(&self, release: Option<&ReleaseRef>, how: Preflight) -> bool {
-        let passed = if how == Preflight::Boot {
+    fn has_passed_alone(&self, release: Option<&ReleaseRef>, level: Preflight) -> bool {
+        let passed = if level == Preflight::Boot {
             &self.booted
         } else {
             &self.passed
@@ -174,13 +174,13 @@ impl Attempts {
         &self,
         plugin: &PluginName,
         release: Option<&ReleaseRef>,
-        how: Preflight,
+        level: Preflight,
     ) -> bool {
         self.plugins.get(plugin).is_some_and(|attempt| {
-            attempt.has_passed_alone(release, how)
+            attempt.has_passed_alone(release, level)
                 || attempt
                     .shared_pass(plugin, release)
-                    .is_some_and(|shared| shared.how >= how)
+                    .is_some_and(|shared| shared.level >= level)
         })
     }
 
@@ -196,7 +196,7 @@ impl Attempts {
         let attempt = self.plugins.get(plugin)?;
         let release = wanted.listed.get(plugin);
         let shared = attempt.shared_pass(plugin, release)?;
-        if attempt.has_passed_alone(release, shared.how) {
+        if attempt.has_passed_alone(release, shared.level) {
             return None;
         }
 
@@ -204,7 +204,7 @@ impl Attempts {
             .releases
             .iter()
             .any(|(other, tried)| wanted.listed.get(other) != tried.as_ref());
-        lacks_tested_change.then_some(shared.how)
+        lacks_tested_change.then_some(shared.level)
     }
 
     /// Like [`Self::has_passed`], but also needs a preflight under this grant. Since an earlier
@@ -214,11 +214,11 @@ impl Attempts {
         plugin: &PluginName,
         grant: Grant,
         release: &ReleaseRef,
-        how: Preflight,
+        level: Preflight,
     ) -> bool {
         self.get(plugin, grant)
             .is_some_and(|attempt| attempt.has_passed_under_grant)
-            && self.has_passed(plugin, Some(release), how)
+            && self.has_passed(plugin, Some(release), level)
     }
 
     /// Whether the plugin may be worked on under this grant now.
@@ -258,20 +258,20 @@ impl Attempts {
     }
 
     /// Like [`Self::give_up`], for a preflight. If Kong's message names some of the plugins, only
-    /// these are tried alone next.
+    /// these are tried alone next. Returns whether the failure is final.
     pub fn record_failed_preflight(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
         failure: &Failure,
     ) -> bool {
-        let mut suspects = plugins.clone();
-        suspects.retain(|plugin, grant| {
+        let mut named_plugins = plugins.clone();
+        named_plugins.retain(|plugin, grant| {
             failure.message.contains(plugin.as_str()) && !self.must_go_alone(plugin, *grant)
         });
-        if plugins.len() == 1 || suspects.is_empty() {
+        if plugins.len() == 1 || named_plugins.is_empty() {
             return self.give_up(plugins, failure);
         }
-        for (plugin, grant) in &suspects {
+        for (plugin, grant) in &named_plugins {
             self.attempt_for_grant(plugin, *grant).alone = true;
         }
         false
@@ -318,17 +318,17 @@ impl Attempts {
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
         wanted: &WantedPlugins,
-        how: Preflight,
+        level: Preflight,
     ) {
         let release = |plugin: &PluginName| wanted.listed.get(plugin).cloned();
         if plugins.len() == 1
             && let Some((plugin, grant)) = plugins.first_key_value()
         {
-            return self.pass(plugin, *grant, release(plugin), how);
+            return self.pass(plugin, *grant, release(plugin), level);
         }
 
         let shared = SharedPass {
-            how,
+            level,
             releases: plugins
                 .keys()
                 .map(|plugin| (plugin.clone(), release(plugin)))
@@ -374,7 +374,7 @@ impl Attempts {
         plugin: &PluginName,
         grant: Grant,
         release: Option<ReleaseRef>,
-        how: Preflight,
+        level: Preflight,
     ) {
         self.succeed(plugin, grant);
         let attempt = self.attempt_for_grant(plugin, grant);
@@ -388,7 +388,7 @@ impl Attempts {
         }
 
         // `booted` stays a subset of `passed`.
-        if how == Preflight::Boot {
+        if level == Preflight::Boot {
             attempt.booted.retain(|other| *other != release);
             attempt.booted.push(release);
         }

@@ -159,21 +159,15 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
         directory,
         config,
     };
-    let Container {
-        kong,
-        directory,
-        config,
-        ..
-    } = &container;
 
     let is_kong_running = ProcessTree::of(&prefix).is_some();
-    let lock = directory.lock();
+    let lock = container.directory.lock();
     if lock.is_err() && is_kong_running && !is_node {
         // A person runs a command in the container of a node, which has its plugins already.
         return Err(exec(container.build_command()?));
     }
     let _directory_lock = lock?;
-    Directory::write(&directory.kong_conf(), kong.conf_text())?;
+    Directory::write(&container.directory.kong_conf(), container.kong.conf_text())?;
 
     // Get the plugins, and add them to the copy of kong.conf.
     let gate = BootGateOptions {
@@ -183,7 +177,7 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
         registers: is_node,
         next_step: NextStep::StartsKong,
     };
-    let boot_outcome = match pass_boot_gate(config, &gate, &mut signals).await? {
+    let boot_outcome = match pass_boot_gate(&container.config, &gate, &mut signals).await? {
         GateEnd::Passed(boot_outcome) => boot_outcome,
         GateEnd::Interrupted(signal) => return Ok(signal_exit_code(signal.as_raw())),
     };
@@ -313,7 +307,7 @@ impl Container<'_> {
             .args(self.command_line.iter().skip(1))
             .env_remove(JOIN_TOKEN_VAR)
             .env_remove(settings::JOIN_TOKEN_FILE);
-        // The hook would start a second `run` inside this one.
+        // `BASH_ENV` may name kctl's hook script, which would start a second `run` inside this one.
         if install::is_hooked(&self.variables) {
             command.env_remove(install::BASH_ENV);
         }
@@ -349,19 +343,27 @@ fn accept_and_log_outcome(
     boot_outcome: Result<BootOutcome, Fault>,
     gate: &BootGateOptions,
 ) -> Result<BootOutcome, Fault> {
-    let boot_outcome = match boot_outcome {
-        Ok(boot_outcome) if boot_outcome.is_degraded(gate.best_effort) => boot_outcome,
+    match boot_outcome {
         Ok(boot_outcome) => {
-            tracing::info!("{}", boot_outcome.sentence);
-            return Ok(boot_outcome);
+            if boot_outcome.is_degraded(gate.best_effort) {
+                warn_of_degraded_start(&boot_outcome, gate);
+            } else {
+                tracing::info!("{}", boot_outcome.sentence);
+            }
+            Ok(boot_outcome)
         }
         Err(fault) if gate.best_effort => {
             tracing::warn!(hint = fault.hint, "{fault}");
-            BootOutcome::nothing()
+            let boot_outcome = BootOutcome::nothing();
+            warn_of_degraded_start(&boot_outcome, gate);
+            Ok(boot_outcome)
         }
-        Err(fault) => return Err(fault),
-    };
+        Err(fault) => Err(fault),
+    }
+}
 
+/// Warns that the command starts from the fallback, or may lack some of the group's plugins.
+fn warn_of_degraded_start(boot_outcome: &BootOutcome, gate: &BootGateOptions) {
     let how = if boot_outcome.is_fallback {
         "starting from the fallback in KCTL_FALLBACK_DIR"
     } else {
@@ -374,7 +376,6 @@ fn accept_and_log_outcome(
              this node, its agent gets the group's plugins and reloads Kong"
         );
     }
-    Ok(boot_outcome)
 }
 
 /// Replaces this process with `command`. Returns only if that fails.

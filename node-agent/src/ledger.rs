@@ -52,7 +52,8 @@ pub struct LedgerState {
     /// The names that this agent has added to Kong's `plugins`. It leaves all others alone.
     pub managed: BTreeSet<PluginName>,
     pub attempts: Attempts,
-    /// Link directories up to this number may exist or have existed. The numbers are never reused.
+    /// Each change of Kong gets a numbered *link directory*, with links to the releases to load.
+    /// Those up to this number may exist or have existed. The numbers are never reused.
     #[serde(rename = "generation")]
     pub reserved_link_dirs: u64,
     /// A reload has failed, and `proven` is not restored yet.
@@ -65,8 +66,10 @@ pub struct LedgerState {
     #[serde(default)]
     pub tainted: BTreeSet<PluginName>,
     /// Plugins that the agent leaves unchanged after the node has moved to a restored cluster,
-    /// whose specs may be out of date. The value is the release that the cluster had enabled at the
-    /// move, if any. The hold ends when the cluster enables something else.
+    /// whose specs may be out of date. This has nothing to do with `kctl node hold`.
+    ///
+    /// The value is the release that the cluster had enabled at the move, if any. Once the cluster
+    /// enables something else, that is a new decision, and the plugin is no longer held.
     #[serde(default)]
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Whether the node is in its load balancer.
@@ -88,7 +91,7 @@ pub struct LedgerState {
 }
 
 impl LedgerState {
-    /// Counts another start of the agent. All other state stays, above all the fences.
+    /// Counts another start of the agent. All other state stays, above all the spec.
     pub fn restart(&mut self) {
         self.boot += 1;
         // A mutant is a bug that tests switch on, to show that they would catch it.
@@ -287,8 +290,9 @@ impl Ledger {
 
         // The nonce of an ephemeral node names its group, and that of a permanent node names none.
         let expected_group = ephemeral.then(|| group.as_str());
-        let has_wrong_nonce = nonce::group(&ledger.record.nonce) != expected_group;
-        if has_wrong_nonce || (*ephemeral && ledger.belongs_to_other_node(node)) {
+        let has_changed_kind_or_group = nonce::group(&ledger.record.nonce) != expected_group;
+        let is_from_image = *ephemeral && ledger.belongs_to_other_node(node);
+        if has_changed_kind_or_group || is_from_image {
             let random = uuid::Uuid::new_v4();
             ledger.record.start_over(if *ephemeral {
                 nonce::ephemeral(group, random)
@@ -427,7 +431,7 @@ impl Ledger {
         self.written = body;
     }
 
-    /// Accepts a new spec if the fences allow it. Returns whether anything changed.
+    /// Accepts a new spec if [`LedgerState::admits`] it. Returns whether anything changed.
     ///
     /// # Errors
     /// `STALE_SPEC` for an older one, `SPEC_CONFLICT` for the same generation with other content.

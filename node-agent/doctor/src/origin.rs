@@ -69,6 +69,7 @@ pub fn difference(facts: &Facts) -> Difference {
     Difference {
         plugins: conf.plugin_list_error.is_none()
             && expanded(&conf.names) != expanded(&prepared.names),
+        // The doctor does not read vaults, so it cannot compare a path that is in one.
         lua_path: !conf.lua_path.contains("{vault://") && conf.lua_path != prepared.lua_path,
         contradicted,
         added,
@@ -81,10 +82,13 @@ pub fn origin(facts: &Facts) -> Origin {
     let Some(conf) = facts.conf() else {
         return Origin::Conf;
     };
-    let names_other_prefix = conf.values.get("prefix").is_some_and(|prefix| {
-        let written = PathBuf::from(prefix);
-        written != facts.prefix && facts.prepared().is_some() && !facts.prefix.ends_with(&written)
-    });
+    // A file that sets another prefix belongs to another Kong. A relative prefix matches if the
+    // real one ends with it.
+    let names_other_prefix = facts.prepared().is_some()
+        && conf.values.get("prefix").is_some_and(|prefix| {
+            let written = PathBuf::from(prefix);
+            written != facts.prefix && !facts.prefix.ends_with(&written)
+        });
     if names_other_prefix {
         return Origin::OtherConf(conf.better_matches.first().cloned());
     }
@@ -150,7 +154,10 @@ pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
         .prepared()
         .is_some_and(|prepared| prepared.render_error.is_some());
     if has_invalid_nginx_setting {
-        keys.retain(|key| !key.starts_with("nginx_") || key.ends_with("_processes"));
+        // Any `nginx_*` setting may be the invalid one. Keep only `nginx_worker_processes` and its
+        // aliases.
+        let may_be_invalid = |key: &str| key.starts_with("nginx_") && !key.ends_with("_processes");
+        keys.retain(|key| !may_be_invalid(key));
     }
     keys
 }

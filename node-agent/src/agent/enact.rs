@@ -9,6 +9,10 @@
 //!
 //! Throughout, `wanted` is the whole list after the change, and `plugins` are those that change,
 //! each with the *grant* that allows it. The *proof* is the check that Kong runs `wanted`.
+//!
+//! The *ledger* is the agent's state file; a label such as `"ledger.proven"` names a write for the
+//! tests that inject faults. Kong loads the releases through a *link directory*, which has a
+//! symbolic link to each. A *takeover* makes kctl manage a plugin that the user had listed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -170,6 +174,7 @@ impl Agent {
         self.ledger.update("ledger.arranged", |record| {
             let next_start = &mut record.next_start;
             next_start.record_arranged(plugin, grant, &wanted, &mut record.attempts);
+            // `wanted` may change other plugins too.
             if let Some(spec) = spec {
                 next_start.record_arranged_changes(
                     spec,
@@ -210,7 +215,7 @@ impl Agent {
             }
         }
 
-        match self.deploy(&wanted).await {
+        match self.install_into_shared_trees(&wanted).await {
             Ok(()) => {}
             Err(failure) if is_transient(&failure) => return Err(EnactError::Waiting(failure)),
             Err(failure) => return Err(EnactError::Refused(failure)),
@@ -237,8 +242,8 @@ impl Agent {
                 // Skip the rollback if its target has releases that no Kong has run yet. They may
                 // never load, and the pending rollback would then block the next fix.
                 self.ledger.update("ledger.put-back-due", |record| {
-                    let has_target_run = !record.next_start.is_awaited();
-                    record.rollback_due = has_target_run;
+                    let has_untried_releases = record.next_start.is_awaited();
+                    record.rollback_due = !has_untried_releases;
                 });
                 self.give_up(plugins, &failure);
             }
@@ -265,8 +270,8 @@ impl Agent {
         }
     }
 
-    /// Goes on with a rollback. Once the agent has used up its reloads for repairs, it only checks
-    /// whether a person has finished the rollback.
+    /// Continues a rollback. The agent may reload Kong only a limited number of times to repair it.
+    /// After that (`repairs_stopped`), it only checks whether a person has finished the rollback.
     pub(super) async fn roll_back(&mut self, spec: Option<&NodeSpec>, observed: &NodeObservation) {
         let before = self.ledger.record().proven.clone();
         let outcome = match observed.repairs_stopped {
@@ -315,7 +320,7 @@ impl Agent {
     ///
     /// A tree holds one release of a plugin, so an upgrade overwrites the files that a rollback
     /// needs. The proven list therefore first gets links to the agent's own copies of these files.
-    async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
+    async fn install_into_shared_trees(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces_loaded_files(wanted, &before) {
             let link_dir_of_copies = self.link(&before, LinkTargets::Staged)?;
@@ -403,7 +408,8 @@ fn reverts_change(
     plugins: &BTreeMap<PluginName, Grant>,
     wanted: &WantedPlugins,
 ) -> bool {
-    if record.admits(newer_spec) != Ok(true) {
+    let is_new_and_valid = record.admits(newer_spec) == Ok(true);
+    if !is_new_and_valid {
         return false;
     }
     plugins.keys().any(|plugin| {
@@ -420,7 +426,9 @@ fn record_proof(
     spec: Option<&NodeSpec>,
 ) {
     record.proven = wanted;
+    // Kong runs, so no plugin waits for its next start any more.
     record.next_start.confirm();
+    // A plugin is *tainted* if Kong may have loaded damaged files of it. The reload ends that.
     record
         .tainted
         .retain(|plugin| !plugins.contains_key(plugin));

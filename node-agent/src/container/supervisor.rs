@@ -140,6 +140,7 @@ impl Supervisor {
 
     /// Sends the signal to the master itself, because `kong start` does not pass signals on.
     fn forward(&mut self, signal: Signal) {
+        // This signal only wakes the main loop, which then reaps the child.
         if signal == Signal::CHILD {
             return;
         }
@@ -218,6 +219,7 @@ impl Supervisor {
     /// because outside a container another Kong may use the prefix.
     fn find_kong(&self) -> Option<ProcessTree> {
         let tree = ProcessTree::of(&self.prefix)?;
+        // The checks below have passed before.
         if matches!(self.phase, Phase::Started(_)) {
             return Some(tree);
         }

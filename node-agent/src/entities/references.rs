@@ -1,5 +1,9 @@
-//! Lists the entities that use a plugin, when the leader asks for the preview of a removal. This is
-//! independent of the spec, needs no lease and changes nothing.
+//! Lists the entities that use a plugin, when the leader asks for the preview of a removal. An
+//! *entity*
+//! is a plugin configuration in Kong.
+//!
+//! The leader's request to finish database migrations is handled here too, and shares the limit on
+//! concurrent requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,6 +69,7 @@ impl References {
         let first_entities = &entities[..entities.len().min(MAX_ENTITIES)];
         let names = self.look_up_names(first_entities).await;
         let declared_in = self.gateway.declarative_source();
+        // A declarative configuration comes from a file, or was posted to the Admin API.
         let is_in_file = declared_in
             .as_ref()
             .is_some_and(|place| place != POSTED_CONFIG_NAME);
@@ -147,8 +152,9 @@ fn targets(entity: &Entity) -> impl Iterator<Item = Target<'_>> {
     })
 }
 
-/// Describes an entity for the answer. If it is in a declarative file, the ingress controller's
-/// tags do not count, because the file may be an export that has them.
+/// Describes an entity for the answer. Its tags tell whether kctl or the Kubernetes ingress
+/// controller manages it. In a declarative file, the controller's tags do not count, because the
+/// file may be an export that has them.
 fn to_reference(
     entity: &Entity,
     names: &BTreeMap<Target<'_>, String>,

@@ -8,6 +8,9 @@
 //! the agent, the boot gate ─┘
 //! ```
 //!
+//! `detach` leaves the caller's session and changes the user, and `keep` is the restart loop. The
+//! *boot gate* is the command that corrects a node's plugins before Kong starts.
+//!
 //! Kong's master runs `query` before it forks workers, at every start and reload. So the server
 //! listens before the first request, whatever starts Kong. If it does not listen, `query` prints
 //! nothing, and Kong rejects the configuration.
@@ -106,13 +109,14 @@ fn query(server: &Server) -> io::Result<()> {
 /// Starts `keep` as the server's user, detached from the caller. This process has only one thread,
 /// so the calls that change a thread's user change that of the process.
 fn detach(server: &Server) -> io::Result<()> {
-    drop_inheritance()?;
+    drop_inherited_sockets_and_signal_mask()?;
     rustix::process::setsid()?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let user = server
         .user()
         .ok_or_else(|| io::Error::other(format!("{RECORD_FILE} names no user")))?;
-    if user.id != 0 && geteuid().is_root() {
+    let runs_as_root = user.id == 0;
+    if !runs_as_root && geteuid().is_root() {
         set_thread_groups(&Vec::from_iter(
             user.groups.iter().copied().map(Gid::from_raw),
         ))?;
@@ -121,7 +125,7 @@ fn detach(server: &Server) -> io::Result<()> {
     }
 
     // Root must not run the keeper's copy, because other users may be able to replace it.
-    let mut keep = Command::new(if user.id == 0 {
+    let mut keep = Command::new(if runs_as_root {
         OWN_PROGRAM.into()
     } else {
         server.keeper()
@@ -137,7 +141,7 @@ fn detach(server: &Server) -> io::Result<()> {
 /// Gets rid of what nginx's master passes on: its listening sockets, which would outlive Kong, and
 /// a signal mask that blocks the signals which end a process.
 #[expect(unsafe_code, reason = "the standard library has no calls for this")]
-fn drop_inheritance() -> io::Result<()> {
+fn drop_inherited_sockets_and_signal_mask() -> io::Result<()> {
     let descriptors = fs::read_dir("/proc/self/fd")?.flatten();
     let descriptors: Vec<i32> = descriptors
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -172,10 +176,7 @@ fn keep(server: &Server) -> io::Result<()> {
     }
     let program = server.executable();
     // Adopt the server of a killed keeper if it still listens.
-    let mut orphan = server
-        .find_processes(&program)
-        .into_iter()
-        .find(|_| server.connect().is_ok());
+    let mut orphan = find_listening_process(server, &program);
 
     loop {
         let started_at = Instant::now();
@@ -199,6 +200,14 @@ fn keep(server: &Server) -> io::Result<()> {
         output.record_exit(&exit_reason);
         sleep(MIN_RESTART_INTERVAL.saturating_sub(started_at.elapsed()));
     }
+}
+
+/// Finds a process of `program`, provided that the server's socket accepts connections.
+fn find_listening_process(server: &Server, program: &Path) -> Option<Pid> {
+    server
+        .find_processes(program)
+        .into_iter()
+        .find(|_| server.connect().is_ok())
 }
 
 /// Why one run of the server is over.

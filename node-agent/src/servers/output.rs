@@ -1,7 +1,7 @@
 //! Keeps the output of a plugin server in a rotated log, and finds in it why the server exited.
 //!
-//! The server appends to the file itself. With a pipe, it would block or end when its keeper is
-//! killed.
+//! The server appends to the file itself. With a pipe, it would block or end when its *keeper*, the
+//! process that restarts it, is killed.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -67,7 +67,7 @@ impl Server {
 pub(super) struct Output<'a> {
     server: &'a Server,
     file: Option<File>,
-    /// The offset at which this run's output begins.
+    /// The offset at which this run's output begins. A rotation sets it to 0.
     run_start: u64,
 }
 
@@ -132,7 +132,8 @@ impl<'a> Output<'a> {
     /// Counts an exit, and stores `how` the server ended together with its last output.
     pub fn record_exit(&self, how: &str) {
         // The log may have been rotated between a panic and the exit.
-        let mut output = if self.run_start == 0 {
+        let may_have_rotated = self.run_start == 0;
+        let mut output = if may_have_rotated {
             fs::read(self.rotated_log()).unwrap_or_default()
         } else {
             Vec::new()
@@ -193,6 +194,7 @@ fn find_exit_cause(output: &str) -> Option<String> {
 /// Whether the keeper wrote this line at the end of a run. A line of the plugin may quote a client,
 /// so the whole beginning has to match.
 fn is_exit_marker(line: &str) -> bool {
+    // The line begins with a time such as `2026-01-02T03:04:05Z`.
     line.split_once("Z ").is_some_and(|(time, rest)| {
         !time.contains(' ') && rest.starts_with("kctl-keeper: the server ")
     })

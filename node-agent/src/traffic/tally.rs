@@ -164,8 +164,8 @@ fn key(error: &LuaError) -> impl Ord {
     )
 }
 
-/// The common beginning of two patterns. If one message is the other with its secrets scrubbed out,
-/// the complete one counts.
+/// The common beginning of two patterns. But if one message is only a copy of the other with its
+/// secrets scrubbed out, returns the pattern of the unscrubbed one.
 fn shared_pattern(existing: &LuaError, new: &LuaError) -> String {
     if new.is_scrubbed_from(existing) {
         return existing.pattern.clone();

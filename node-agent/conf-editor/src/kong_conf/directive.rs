@@ -2,6 +2,9 @@
 //!
 //! The rest of the line keeps its notation: new names go to the end, and a removed name takes one
 //! separator along. Positions are in the *joined* line, in which continued lines are one.
+//!
+//! `plugins` has rules of its own: its default is `bundled`, it knows the keyword `off`, and it
+//! must not become empty. Other lists, such as the older `custom_plugins`, are empty by default.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -133,7 +136,8 @@ pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Fai
 
     let mut edited = conf.clone();
     for key in conf.style.lists.keys() {
-        let add = if *key == conf.style.lists.key() {
+        let takes_new_names = *key == conf.style.lists.key();
+        let add = if takes_new_names {
             &add
         } else {
             &BTreeSet::new()
@@ -188,6 +192,7 @@ pub(super) fn edit_key(
 
     if !add.is_empty() {
         let separator = separator_before_new_names(key, &tokens, &kept_indexes);
+        // Map the value's last byte (`raw` is its range) from the joined line to the file.
         let after_last_byte = entry.line.file_position(entry.raw.end - 1) + 1;
         splices.push((
             after_last_byte..after_last_byte,
@@ -200,10 +205,10 @@ pub(super) fn edit_key(
 /// The text between the remaining value and the names that are appended to it.
 fn separator_before_new_names(key: &str, tokens: &[Token], kept_indexes: &[usize]) -> &'static str {
     if key != PLUGINS && (kept_indexes.is_empty() || is_blank(tokens)) {
-        // An empty list of this kind ends right after its `=`.
+        // Any empty list other than `plugins` ends right after its `=`.
         " "
     } else if kept_indexes.is_empty() {
-        // An emptied `plugins` line has kept_indexes the blanks after its `=`.
+        // An emptied `plugins` line has kept the blanks after its `=`.
         ""
     } else {
         ","

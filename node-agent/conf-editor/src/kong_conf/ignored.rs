@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::style::{CUSTOM, PLUGINS};
 use super::{Comments, KongConf, grammar, names};
 
-/// Keys of one word; all others have a `_`.
+/// Kong's keys that consist of one word; all others have a `_`.
 const ONE_WORD_KEYS: [&str; 9] = [
     "plugins", "database", "prefix", "role", "headers", "vaults", "wasm", "portal", "vitals",
 ];
@@ -160,6 +160,7 @@ fn find_key_mistake(line: &str, word: &str, key: &str) -> Option<&'static str> {
 
 /// Whether `KEY REST` is a setting without its `=`.
 fn lacks_equals_sign(key: &str, rest: &str) -> bool {
+    // Other single words, such as `database` or `role`, may just begin a sentence.
     let is_clearly_key = key.contains('_') || key == "plugins";
     is_clearly_key && !rest.is_empty() && !continues_key(rest)
 }

@@ -120,13 +120,16 @@ fn edit_flow_list(
         .map(|name| quote_if_needed(name))
         .collect::<Vec<_>>()
         .join(", ");
-    let (at, names) = match items.last() {
-        _ if add.is_empty() => (inside.end, String::new()),
-        Some(last) if keeps_any => (last.at.end, format!(", {names}")),
-        Some(last) => (last.at.end, names),
-        None => (inside.start, names),
+    let separator = if keeps_any && !add.is_empty() {
+        ", "
+    } else {
+        ""
     };
-    let extended = format!("{}{names}{}", &text[..at], &text[at..]);
+
+    // Insert first: that is behind all items, so the cuts stay valid.
+    let list_end = items.last().map_or(inside.start, |last| last.at.end);
+    let (before, after) = text.split_at(list_end);
+    let extended = format!("{before}{separator}{names}{after}");
     remove_ranges(&extended, cuts.into_iter())
 }
 

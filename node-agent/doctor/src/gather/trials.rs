@@ -6,6 +6,10 @@
 //! 3. Start a scratch Kong with the list of plugins. Leave out each plugin that fails, and try
 //!    again.
 //! 4. Parse the declarative configuration.
+//!
+//! A *prefix* is Kong's working directory, and a *scratch* prefix is a temporary one. `kong
+//! prepare` writes all settings to `.kong_env` in it: the *prepared* configuration. A *dialect*
+//! describes what one version of Kong supports.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -174,8 +178,8 @@ impl Trials<'_> {
         }
     }
 
-    /// Makes a scratch directory. It has a tag of its own, because an agent that starts meanwhile
-    /// deletes the leftovers under the agent's tag.
+    /// Makes a scratch directory. Its name differs from those of the agent, because an agent that
+    /// starts meanwhile deletes its own old scratch directories.
     fn scratch(&self, facts: &Facts) -> Result<Scratch, Failure> {
         Scratch::for_nginx(&scratch_tag(&facts.prefix), self.cli)
     }
@@ -228,7 +232,8 @@ impl Trials<'_> {
         })
     }
 
-    /// Checks that Kong can render `.kong_env` again, as a reload does.
+    /// Checks that Kong can render `.kong_env` again, as a reload does. Runs only if that file has
+    /// other `nginx_*` settings than kong.conf, which has been tested already.
     async fn render_prepared_conf(&self, facts: &mut Facts) {
         let Some(Ok(rendered)) = &facts.rendered else {
             return;
@@ -264,12 +269,12 @@ impl Trials<'_> {
 
     /// The environment of the next start of this node, as far as it is known.
     fn start_environment(&self, facts: &Facts) -> Environment {
-        let outside = self
+        let start_variables = self
             .env
             .map(|env| env.as_environment(&keys_from_environment(facts)))
             .unwrap_or_default();
         resolve::with_absolute_lua_path(
-            &outside,
+            &start_variables,
             &self.file.text,
             facts.dialect.grammar,
             &facts.working_dir,
@@ -382,7 +387,8 @@ impl Trials<'_> {
             .trouble
             .as_ref()
             .is_some_and(|failure| DATABASE.contains(&failure.code));
-        if facts.root().is_none() && !is_unusable {
+        let has_admin_api_answered = facts.root().is_some();
+        if !has_admin_api_answered && !is_unusable {
             facts.database.in_use = self.export_used_plugins(facts, environment).await;
         }
     }
@@ -515,7 +521,7 @@ fn without_plugin(
                 .map(String::as_str)
                 .filter(|listed| *listed != name)
                 .collect();
-            environment.insert(LIST_VARIABLES[0].into(), format_list(&remaining));
+            environment.insert("KONG_PLUGINS".into(), format_list(&remaining));
             Some((environment, text.to_vec()))
         }
         (Err(_), _) => None,

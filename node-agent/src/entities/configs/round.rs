@@ -6,13 +6,19 @@
 //! 1. Stop early if Kong's entities have not changed since they last matched the task.
 //! 2. Fetch the *set*: the configurations that the task wants.
 //! 3. Compare it with Kong's entities. A difference is *due* if this agent may overwrite it.
-//! 4. Let the leader confirm the task. Then write the due changes through the Admin API or, if Kong
-//!    has no database, into its declarative file.
-//! 5. Report what differs, what was healed, and what Kong has *refused* to accept.
+//! 4. Ask the leader to *confirm* that this node still has the task. Then write the due changes
+//!    through the Admin API or, if Kong has no database, into its declarative file.
+//! 5. Report what differs, what was healed, what Kong has *refused* to accept, and which data
+//!    planes are *late* in loading the last write.
 //!
 //! The loop in `configs.rs` calls [`ConfigWorker::run_round`]. A round needs the *lease*, the
 //! permission to write that each acknowledged heartbeat renews. Two flags of the task say what the
 //! round may overwrite: `write` covers the changes of the revision, and `heal` covers drift too.
+//!
+//! Two lists name plugins that need special handling:
+//!
+//! - `task.except`: the plugin is being removed or is not installed, so the round skips it.
+//! - `spec.finishing`: its operation has taken the last step, and waits for one more round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -159,7 +165,8 @@ impl ConfigWorker {
 
         let writes = order(&diff.due);
         report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
-        let outcome = self.write_changes(&remaining, &writes, &mut diff).await?;
+        let (outcome, refused_writes) = self.write_changes(&remaining, &writes, &diff).await?;
+        diff.refused.extend(refused_writes);
 
         // Start a new pause after a new refusal, and after the earlier ones were tried again.
         let has_new_refusal = diff
@@ -237,18 +244,18 @@ impl ConfigWorker {
         }
     }
 
-    /// Makes the writes unless a person has put the task on hold, and adds those that Kong rejects
-    /// to `diff.refused`.
+    /// Makes the writes unless a person has put the task on hold. Also returns the configurations
+    /// that Kong refuses, by id.
     async fn write_changes(
         &self,
         task: &ConfigTask,
         writes: &[Write],
-        diff: &mut RoundDiff,
-    ) -> Result<RoundOutcome, Failure> {
+        diff: &RoundDiff,
+    ) -> Result<(RoundOutcome, BTreeMap<String, Failure>), Failure> {
         let changes_entities = !writes.is_empty() && !task.held;
         let may_edit_file = (task.write || task.heal) && !task.held;
         let edit = if may_edit_file {
-            diff.edit.take()
+            diff.edit.as_ref()
         } else {
             None
         };
@@ -260,27 +267,30 @@ impl ConfigWorker {
             self.exchange.confirm(task).await?;
         }
 
+        let mut refused = BTreeMap::new();
         if let Some(edit) = edit {
-            for (id, why) in self.gateway.declare(&edit, changes_entities).await? {
-                let failure = scrub_file_rejection(&diff.secrets, &edit, &id, &why);
-                diff.refused.insert(id, failure);
+            // If entities change, Kong has to load the file even if its text stays the same.
+            for (id, why) in self.gateway.declare(edit, changes_entities).await? {
+                let failure = scrub_file_rejection(&diff.secrets, edit, &id, &why);
+                refused.insert(id, failure);
             }
         } else if changes_entities {
             // Record what the data planes run before entities change, to tell later which ones are
             // behind.
             self.gateway.record_data_planes().await?;
             for batch in split_into_batches(writes, &diff.due) {
-                let refused = self
+                let refused_in_batch = self
                     .write_batch(batch, &diff.due, &window, &diff.secrets)
                     .await?;
-                diff.refused.extend(refused);
+                refused.extend(refused_in_batch);
             }
         }
-        if changes_entities {
-            Ok(RoundOutcome::Wrote)
+        let outcome = if changes_entities {
+            RoundOutcome::Wrote
         } else {
-            Ok(RoundOutcome::WroteNothing)
-        }
+            RoundOutcome::WroteNothing
+        };
+        Ok((outcome, refused))
     }
 
     /// Finds Kong's data planes that have not loaded the last write. Skips the search unless the
@@ -479,7 +489,7 @@ fn compare_entries(
     set: &ConfigSet,
     kong: &KongSnapshot,
 ) -> (Comparison, BTreeMap<usize, EntryProblem>) {
-    // Fit the entries to the schemas of the running releases.
+    // Leave out the values for which the schemas of the running releases have no fields.
     let mut fitted_entries = set.entries.clone();
     for entry in &mut fitted_entries {
         entry.fit(&kong.schemas);
@@ -492,9 +502,14 @@ fn compare_entries(
 
     // Every entry, from the first one on, may be skipped if it has a problem.
     let first_skippable = 0;
-    let adopt = false;
-    let (mut comparison, unusable) =
-        compare_usable(wanted, first_skippable, &set.owned, kong, adopt);
+    let adopt_foreign_entities = false;
+    let (mut comparison, unusable) = compare_usable(
+        wanted,
+        first_skippable,
+        &set.owned,
+        kong,
+        adopt_foreign_entities,
+    );
     // kctl tags an entity in the revision that adopts it. A tag that others remove later is not
     // reported as drift.
     comparison
@@ -528,6 +543,9 @@ fn classify_unusable(
 }
 
 /// Finds the earlier refusals that still count, because their entities still differ.
+///
+/// They have two sources: the leader's task, and this agent's `recent_refusals`. The latter count
+/// only for entities that this round would otherwise write.
 fn find_lasting_refusals(
     changes: &[Change],
     recent_refusals: &BTreeMap<String, Failure>,

@@ -39,11 +39,13 @@ impl Root {
             .as_ref()
             .or(self.prepared_plugins.as_ref())
         else {
+            // Kong's list is unknown, so assume that a loaded plugin is a bundled one.
             return keeps_bundled && self.available.contains_key(plugin);
         };
         let is_listed = |name: &str| list.iter().any(|listed| listed == name);
         let loses_bundled = is_listed("bundled") && !keeps_bundled;
-        self.available.contains_key(plugin) && !is_listed(plugin) && !loses_bundled
+        let is_loaded_implicitly = self.available.contains_key(plugin) && !is_listed(plugin);
+        is_loaded_implicitly && !loses_bundled
     }
 }
 
@@ -123,8 +125,8 @@ impl AdminApi {
                 .into_iter()
                 .collect(),
             configured_plugins: object.get("configuration").map(|settings| {
-                // Before 0.14 `plugins` is everything that is loaded, as an object, and what was
-                // added has its own list.
+                // Before Kong 0.14, the user's list is `custom_plugins`. `plugins` is then an
+                // object, of which `strings` returns nothing.
                 let lists = ["plugins", "custom_plugins"].map(|key| strings(settings.get(key)));
                 lists.concat()
             }),

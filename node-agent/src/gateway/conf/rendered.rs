@@ -37,8 +37,8 @@ const PUBLIC: [&str; 8] = [
 #[derive(Clone, Debug, Default)]
 pub struct NginxFiles {
     files: BTreeMap<String, String>,
-    /// Directives that the plan adds or removes.
-    planned: Vec<Directive>,
+    /// Directives that may differ, because kctl's change adds or removes them.
+    permitted: Vec<Directive>,
 }
 
 impl NginxFiles {
@@ -57,14 +57,14 @@ impl NginxFiles {
         }
         Self {
             files,
-            planned: Vec::new(),
+            permitted: Vec::new(),
         }
     }
 
     /// Permits a difference in the directives of the setting `nginx_<block>_<directive> = value`.
     pub fn permit(&mut self, key: &str, value: &str) {
         let directive = key.splitn(3, '_').nth(2).unwrap_or_default();
-        self.planned
+        self.permitted
             .extend(nginx_conf::parse(&format!("{directive} {value};")));
     }
 
@@ -161,9 +161,9 @@ impl NginxFiles {
         directives.retain(|directive| {
             !depends_on_plugins(directive)
                 && !self
-                    .planned
+                    .permitted
                     .iter()
-                    .any(|planned| is_same(planned, directive))
+                    .any(|permitted| is_same(permitted, directive))
         });
         directives
     }

@@ -2,6 +2,9 @@
 //!
 //! The new text is first *staged* beside the file, and later *committed* by a rename. In between,
 //! the caller can let Kong load it.
+//!
+//! The agent may run as root in a directory that other users can change. So it writes through
+//! *pinned* paths, which lead through the open directory and cannot be redirected by a link.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs::Metadata;
@@ -19,6 +22,7 @@ use crate::gateway::conf::targets::KnownTargets;
 use crate::guarded::Place;
 use crate::rights::Rights;
 
+/// Names the write for the tests that inject faults.
 const STEP: &str = "declarative";
 
 /// A declarative file as it was read.
@@ -48,6 +52,7 @@ impl DeclarativeFile {
         known_targets: &KnownTargets,
     ) -> Result<Self, Failure> {
         let target = Place::resolve(&path).map_err(|e| invalid(path.display(), e))?;
+        // If the path has led to another file before, its new target gets an extra check.
         known_targets
             .accept(&path, &target)
             .map_err(|e| invalid(path.display(), e))?;
@@ -82,7 +87,7 @@ impl DeclarativeFile {
         Ok(file)
     }
 
-    /// For messages.
+    /// The file's path for messages, with its target if it is a link.
     pub fn place(&self) -> String {
         if self.path.is_symlink() {
             format!(

@@ -33,7 +33,8 @@ impl PlaneBaselines {
             .filter(|baseline| baseline.config_hash == plane.config_hash)
     }
 
-    /// Whether the data plane's baseline is complete, and is for the hash that it reports now.
+    /// Whether the data plane needs no new baseline. It needs one if it reports another hash, or if
+    /// it was incompatible at the last recording and no longer is.
     pub fn is_up_to_date(&self, plane: &DataPlane) -> bool {
         self.baseline(plane)
             .is_some_and(|baseline| baseline.entities.is_some() || plane.incompatible.is_some())

@@ -9,6 +9,10 @@
 //!
 //! If Kong is down, `next_start` writes the change for Kong's next start instead. The other modules
 //! each handle one special case.
+//!
+//! `wanted` is the whole list of plugins after a change, and `before` is the list to roll back to.
+//! `unless_stopping` holds a result back while Kong's container shuts down, so that the agent
+//! reports no failure that the shutdown has caused.
 
 pub(super) mod boot_check;
 mod broken_workers;
@@ -63,6 +67,7 @@ impl Changes for Kong {
             .map(|start| start.check)
     }
 
+    /// Writes the change of `plugin` for the next start of a Kong that is down.
     async fn arrange_start(
         &self,
         wanted: &WantedPlugins,
@@ -83,12 +88,16 @@ impl Changes for Kong {
         self.state_file
             .record_log_ends(ErrorLog::from_now(&logs).marks())?;
 
+        // kctl's first change on a node warns if the agent cannot see how Kong is started. Until
+        // that change, kong.conf does not name kctl's directory of links to releases.
         let (_, link_dir) = self.read_configured_plugins()?;
         let is_first_change = link_dir.is_none();
-        self.record_start_visibility(is_first_change, None);
+        let running_processes = None;
+        self.record_start_visibility(is_first_change, running_processes);
         self.configure_next_start(wanted).await.map(drop)
     }
 
+    /// Makes the running Kong load `wanted`.
     async fn enact(
         &self,
         wanted: &WantedPlugins,

@@ -63,8 +63,8 @@ impl Kong {
         before: &WantedPlugins,
     ) -> Vec<&'a PluginName> {
         // A release is fully migrated only while no `kong migrations finish` is outstanding.
-        let is_finished = !self.state_file.snapshot().migrating;
-        let mut planned = Vec::new();
+        let is_running_fully_migrated = !self.state_file.snapshot().migrating;
+        let mut to_migrate = Vec::new();
         for (plugin, release) in &wanted.listed {
             let running = before.listed.get(plugin).map(|release| release.digest);
             if running == Some(release.digest) {
@@ -72,15 +72,19 @@ impl Kong {
             }
 
             let rollback_targets = &mut self.migration_facts.lock().rollback_targets;
-            let is_rollback = rollback_targets.remove(plugin) == Some(release.digest);
+            let is_rollback = rollback_targets.get(plugin) == Some(&release.digest);
             if !is_rollback {
-                planned.push(plugin);
+                to_migrate.push(plugin);
             }
-            if is_finished && let Some(digest) = running {
+
+            // The next rollback would return to the release that runs now.
+            if is_running_fully_migrated && let Some(digest) = running {
                 rollback_targets.insert(plugin.clone(), digest);
+            } else {
+                rollback_targets.remove(plugin);
             }
         }
-        planned
+        to_migrate
     }
 
     /// Runs `kong migrations up` for those of `plugins` that have migrations.
@@ -108,7 +112,8 @@ impl Kong {
             .finish_failure
             .as_ref()
             .is_some_and(|(at, _)| at.elapsed() < RETRY_INTERVAL);
-        if !state.migrating || state.pending.is_some() || failed_recently {
+        let is_editing_conf = state.pending.is_some();
+        if !state.migrating || is_editing_conf || failed_recently {
             return Ok(());
         }
         let Some(proof) = state.proof else {
@@ -129,11 +134,11 @@ impl Kong {
     }
 
     /// Runs `kong migrations finish` if necessary. Returns whether nothing is left to finish.
-    async fn finish(&self, proven: &WantedPlugins) -> Result<bool, Failure> {
+    async fn finish(&self, running_plugins: &WantedPlugins) -> Result<bool, Failure> {
         let conf = self.read_conf()?;
         let prepared = self.read_prepared()?;
         let tree = self.running_processes()?;
-        if conf.conf.link_dir(&self.managed_path) != proven.link_dir {
+        if conf.conf.link_dir(&self.managed_path) != running_plugins.link_dir {
             // Another program has edited kong.conf, so the command would migrate other releases
             // than the running ones.
             return Ok(false);
@@ -141,9 +146,15 @@ impl Kong {
 
         let cli = self.cli(Some(&tree))?;
         let environment = self
-            .infer_environment(&cli, &conf.text, &prepared, proven, Some(tree.master))
+            .infer_environment(
+                &cli,
+                &conf.text,
+                &prepared,
+                running_plugins,
+                Some(tree.master),
+            )
             .await?;
-        let plugins: Vec<_> = proven.listed.keys().collect();
+        let plugins: Vec<_> = running_plugins.listed.keys().collect();
         match self.plan_migrations(&plugins, &conf.text, &cli, &environment)? {
             Some(migrations) => migrations.finish().await,
             None => Ok(true),
@@ -177,7 +188,7 @@ impl Kong {
     }
 
     /// Gathers the inputs of `kong migrations`. Returns `None` if the node has no database, or if
-    /// none of `plugins` has tables.
+    /// none of `plugins` has migrations.
     fn plan_migrations<'a>(
         &'a self,
         plugins: &[&PluginName],
@@ -199,7 +210,7 @@ impl Kong {
         }
 
         let path = parsed.get("lua_package_path").unwrap_or_default();
-        let has_tables = |plugin: &String| {
+        let has_migrations = |plugin: &String| {
             MODULES.iter().any(|part| {
                 resolve(&path, &directory, &format!("kong.plugins.{plugin}.{part}")).is_some()
             })
@@ -219,7 +230,7 @@ impl Kong {
             planned: plugins
                 .iter()
                 .map(ToString::to_string)
-                .filter(has_tables)
+                .filter(has_migrations)
                 .collect(),
         };
         Ok((!migrations.planned.is_empty()).then_some(migrations))

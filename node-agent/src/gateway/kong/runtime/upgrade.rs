@@ -28,10 +28,10 @@ const TICK: Duration = Duration::from_secs(1);
 /// missing rock may arrive. The pause doubles from `FIRST_PAUSE` up to `MAX_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(160);
-/// How often to run `kong version` although no known file changed; more often if Kong's tree is
-/// unknown.
+/// How often to run `kong version` although no watched file has changed. The shorter pause applies
+/// if the agent has not found Kong's LuaRocks packages.
 const VERSION_PAUSE: Duration = Duration::from_secs(300);
-const VERSION_PAUSE_WITHOUT_TREE: Duration = Duration::from_secs(30);
+const VERSION_PAUSE_WITHOUT_ROCKS: Duration = Duration::from_secs(30);
 
 /// A Kong on the disk that may not be the running one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +112,7 @@ impl Upgrade {
     fn warning(self, verdict: Option<&Result<(), Failure>>) -> Option<Failure> {
         let (code, outlook) = match verdict {
             Some(Ok(())) => return None,
-            // Both versions may still be the same.
+            // The running version is unknown, so there may be no upgrade at all.
             None if self.running.is_none() => return None,
             None => (
                 Code::VERSION_SKEW,
@@ -188,13 +188,8 @@ impl Kong {
             .min_by_key(|worker| worker.started)
             .unwrap_or(tree.master);
         let reported_version = KongVersion::parse(&observation.facts.version).ok();
-        let running = reported_version.or_else(|| match state.last_seen {
-            // The same processes still run the same version.
-            Some(seen) if seen.id == worker || seen.id == tree.master => seen.version,
-            // A master that started after the installation runs the installed version.
-            _ if process::ticks_of(self.installed_at()) <= tree.master.started => Some(on_disk),
-            _ => None,
-        });
+        let running = reported_version
+            .or_else(|| self.infer_running_version(state.last_seen, worker, tree.master, on_disk));
         state.last_seen = Some(SeenProcess {
             id: worker,
             version: running,
@@ -216,6 +211,24 @@ impl Kong {
             .extend(upgrade.and_then(|upgrade| upgrade.warning(state.verdict.as_ref())));
     }
 
+    /// Infers the version of a running Kong that does not report it. `None` if it is unknown.
+    fn infer_running_version(
+        &self,
+        last_seen: Option<SeenProcess>,
+        oldest_worker: ProcessId,
+        master: ProcessId,
+        on_disk: KongVersion,
+    ) -> Option<KongVersion> {
+        // The same processes still run the same version.
+        if let Some(seen) = last_seen
+            && (seen.id == oldest_worker || seen.id == master)
+        {
+            return seen.version;
+        }
+        let started_after_installation = process::ticks_of(self.installed_at()) <= master.started;
+        started_after_installation.then_some(on_disk)
+    }
+
     /// Tests the Kong on the disk while it is not the running one. Never returns.
     pub(crate) async fn watch_upgrades(&self) {
         let mut version_asked_at = Instant::now();
@@ -227,7 +240,7 @@ impl Kong {
                 continue;
             }
             let version_pause = if self.shipped().rocks.is_empty() {
-                VERSION_PAUSE_WITHOUT_TREE
+                VERSION_PAUSE_WITHOUT_ROCKS
             } else {
                 VERSION_PAUSE
             };
@@ -344,7 +357,7 @@ impl Kong {
             ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
         let checked = runner.test_conf(&conf.text).await?;
-        // Without a started Kong, the test says nothing about the next start.
+        // A warning means that a part of the test was skipped, which must not count as a success.
         checked.into_warning().map_or(Ok(()), Err)
     }
 }

@@ -1,4 +1,6 @@
-//! Proves a reload that the agent has just started, by comparing Kong with a baseline from before.
+//! Checks that a reload has worked, by comparing Kong with a baseline from before. This check is
+//! the *proof*. A *worker set* is all nginx workers that one reload starts, and the *prepared*
+//! configuration is the output of `kong prepare`, which they load.
 //!
 //! It polls until a new worker set has replaced the old one, and those workers pass all checks. It
 //! gives up at once on an error that waiting cannot fix, and otherwise at the time limit.
@@ -29,7 +31,7 @@ const POLL_WHILE_LOADING: Duration = Duration::from_millis(40);
 /// starting.
 const BROKEN_AFTER: Duration = Duration::from_secs(1);
 /// How often to check whether workers that are still starting wait for the database.
-const SLOW_START: Duration = Duration::from_secs(1);
+const DATABASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An old worker that still ignores the reload after this time beside new workers is killed.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// The same for workers that crashed or hung before the reload.
@@ -47,7 +49,7 @@ pub(crate) struct ReloadBaseline {
     pub restarts: bool,
     /// Its workers crash or hang.
     pub has_broken_workers: bool,
-    /// The servers that the reload brings into use, with their number of exits.
+    /// The plugin servers that the reload brings into use, each with its number of exits so far.
     pub new_servers: Vec<(Server, u64)>,
 }
 
@@ -225,7 +227,7 @@ impl Kong {
             // master loads the plugins does not count, because no new worker exists yet.
             if is_loading {
                 database_checked_at = Instant::now();
-            } else if database_checked_at.elapsed() > SLOW_START {
+            } else if database_checked_at.elapsed() > DATABASE_CHECK_INTERVAL {
                 if let Some(outage) = self.find_outage_at_start().await {
                     return Err(outage);
                 }
@@ -293,9 +295,10 @@ impl Kong {
         let is_new =
             |worker: ProcessId| !baseline.has_worker(worker) && worker.started + 1 >= baseline.at;
         let old_count = baseline.tree.serving().count().max(1);
-        if tree.starting > 0 || !tree.serving().all(is_new) {
-            // This call always fails, and words the error. Failing early avoids reading the
-            // prepared configuration in every poll.
+        let is_replacement_unfinished = tree.starting > 0 || !tree.serving().all(is_new);
+        if is_replacement_unfinished {
+            // Fail before reading the prepared configuration, which would be wasted work in every
+            // poll. The old number of workers is good enough for the error message.
             check_worker_set(tree, old_count, is_new)?;
         }
         let prepared = self.read_prepared()?;
@@ -328,6 +331,7 @@ impl Kong {
                 }
                 Err(not_ready(&reason))
             }
+            // No answer is a failure only if this Kong has a Status API.
             None if self.status_api(prepared).is_some() => {
                 let no_answer = Failure::new(Code::NOT_READY, "the Status API does not answer");
                 Err(self.database_outage.ongoing().unwrap_or(no_answer))

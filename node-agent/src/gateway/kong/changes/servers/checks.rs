@@ -1,5 +1,6 @@
-//! Checks that Kong gets a plugin in Go from kctl's server: in the preflight, in the proof of a
-//! reload, and in every observation.
+//! Checks that Kong gets a plugin in Go from kctl's server: before a change
+//! ([`Kong::test_servers`]), after a reload ([`Kong::prove_server`]), and whenever the agent
+//! observes Kong ([`Kong::check_usable`]).
 //!
 //! Kong reaches a plugin server through a unix socket, and learns its plugins by running its *query
 //! command*. Three things can get in the way: a Lua plugin of the same name, a server of the user
@@ -25,7 +26,7 @@ use crate::gateway::process::{self, ProcessTree, plugin_servers};
 use crate::servers::{self, Server};
 
 /// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin
-/// for good.
+/// for good. This value leaves a margin.
 const WORKER_CONNECT_WINDOW: Duration = Duration::from_secs(15);
 
 impl Kong {
@@ -66,7 +67,8 @@ impl Kong {
         };
 
         for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
-            if settings::is_own(&other.name) {
+            let is_managed_by_kctl = settings::is_own(&other.name);
+            if is_managed_by_kctl {
                 continue;
             }
             let Some(query) = other.query else {
@@ -162,7 +164,9 @@ impl Kong {
             return false;
         };
 
-        servers::needs_start_command(prepared.dialect.version)
+        // The versions that give up, 3.1 to 3.4, are the same that need a start command.
+        let is_affected_version = servers::needs_start_command(prepared.dialect.version);
+        is_affected_version
             && tree.serving().any(|worker| {
                 worker.started < earliest_safe_start && !proven_workers.contains(&worker)
             })

@@ -3,7 +3,7 @@
 //!
 //! The agent calls this before every observation. For each server's directory (its *home*), it
 //! updates the record of the workers that may use the server (its *clients*). A server without
-//! clients is removed, unless kong.conf or the prepared configuration still names it.
+//! clients is removed, unless kong.conf or the output of `kong prepare` still names it.
 
 use std::path::PathBuf;
 
@@ -22,9 +22,8 @@ impl Kong {
     pub(crate) async fn keep_or_remove_servers(&self) {
         self.stop_former_servers().await;
 
-        // `kctl doctor` may be adding a server. It holds a lock until kong.conf names that server.
-        // So list the homes, check the locks, and only then read kong.conf, or it would seem
-        // unused.
+        // `kctl doctor` may be adding a server, and holds that server's lock until kong.conf names
+        // it. Check the locks before reading kong.conf, or the new server could seem unused.
         let homes = Server::homes(&self.config.lua_dir);
         let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
         if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
@@ -37,8 +36,8 @@ impl Kong {
         let serving = tree.as_ref().and_then(|tree| self.serving_servers(tree));
 
         for home in homes {
-            // While Kong is down, no server is started here. Kong's own start does that through the
-            // server's query command, in the right control group.
+            // While Kong is down (`tree` is `None`), the agent starts no server. Kong's next start
+            // does that, which also puts the server into Kong's cgroup.
             if let (Some(server), Some(tree)) = (Server::load(&home), &tree) {
                 let clients = update_clients(&server, tree, serving.as_deref());
                 if clients.may_any_run(tree) {
@@ -68,10 +67,12 @@ impl Kong {
             .filter_map(|home| Server::load(home))
             .filter(|server| server.listens_since().is_some())
         {
-            if !self.configured_homes().contains(&server.home())
-                && ProcessTree::of(self.prefix())
-                    .is_none_or(|tree| self.has_only_proven_workers(&tree))
-            {
+            if self.configured_homes().contains(&server.home()) {
+                continue;
+            }
+            let may_have_clients = ProcessTree::of(self.prefix())
+                .is_some_and(|tree| !self.has_only_verified_workers(&tree));
+            if !may_have_clients {
                 let _panicked = spawn_blocking(move || server.stop()).await;
             }
         }
@@ -79,7 +80,7 @@ impl Kong {
 
     /// Whether no change is in progress, no old worker remains, and the agent has verified what all
     /// workers run.
-    fn has_only_proven_workers(&self, tree: &ProcessTree) -> bool {
+    fn has_only_verified_workers(&self, tree: &ProcessTree) -> bool {
         let state = self.state_file.snapshot();
         tree.is_settled()
             && tree.draining().next().is_none()
@@ -104,16 +105,19 @@ impl Kong {
     /// Starts the server's keeper, the process that restarts it, if that is missing. If the server
     /// stays down, the next observation reports that.
     async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
-        let renewed = server.clone();
-        let _panicked = spawn_blocking(move || renewed.renew_keeper()).await;
+        // End a keeper of another kctl version, so that the next step starts a current one.
+        let server_copy = server.clone();
+        let _panicked = spawn_blocking(move || server_copy.renew_keeper()).await;
         match server.keep_running() {
             Ok(true) => {
                 tracing::info!(
                     plugin = %server.plugin,
                     "started the keeper of a plugin server again"
                 );
+                // Forget the last move into Kong's cgroups, so that it is repeated below.
                 self.server_groups.lock().forget(&server.home());
             }
+            // No keeper had to be started.
             Ok(false) => {}
             Err(failure) => tracing::debug!(%failure, "cannot start the keeper of a plugin server"),
         }

@@ -65,11 +65,15 @@ pub use import::MAX_IMPORT_MESSAGE;
 #[derive(Clone, Debug)]
 pub struct Api {
     pub consensus: Consensus,
+    /// The connections and reports of agents.
     pub inventory: Arc<Inventory>,
     pub publisher: StatusPublisher,
     pub artifacts: Artifacts,
+    /// Encrypts and decrypts stored secrets.
     pub vault: Vault,
+    /// Holds back commands that an older member could not decode.
     pub levels: Levels,
+    /// This member's certificate and keys.
     pub identity: MemberIdentity,
     pub views: watch::Receiver<Arc<StatusView>>,
     /// Questions about plugin configurations that agents are answering.

@@ -78,7 +78,7 @@ impl MembershipView<'_> {
 pub enum MembershipChange {
     AddLearner(u64, MemberAddress),
     Promote(u64),
-    /// This member is leaving but leads, so another one must take over first.
+    /// Hand leadership to this member, because the leader is leaving.
     HandOver(u64),
     /// Remove the member from Raft's configuration.
     TakeOut(u64),
@@ -158,8 +158,8 @@ pub fn ensure_all_support(
     Ok(())
 }
 
-/// The highest level above the cluster's that this build and all members support. Members below
-/// level 3 cannot decode the command that raises it.
+/// The highest level above the cluster's that this build and all members support. The search ends
+/// at level 3, because older members cannot decode the command that raises the level.
 pub fn next_level(state: &ClusterState, holdings: &HoldingsByMember) -> Option<Level> {
     let mut levels = (Level::THREE.0..=Level::SUPPORTED.0).rev().map(Level);
     levels.find(|level| {

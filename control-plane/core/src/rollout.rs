@@ -9,6 +9,9 @@
 //! 2. *settles* them: it turns each report that answers the grant into a *verdict*, and
 //! 3. passes the step's *barrier*, which moves the cursor, once all nodes have a verdict.
 //!
+//! A node is *open* until it has a verdict. A *wave* is a step in which a set of nodes reloads. A
+//! *batch* is several operations, the *siblings*, that succeed or roll back together.
+//!
 //! In this folder, a function named `plan_…` returns the command to propose, and one named
 //! `check_…` returns a reason to wait. `None` means that there is no such command or reason.
 
@@ -129,7 +132,8 @@ fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command
                         group: group.clone(),
                         plugin: plugin.clone(),
                         node: node.clone(),
-                        // Another ephemeral node of this name may have the same leftover.
+                        // A new ephemeral node may take this name before the command is applied.
+                        // The grant tells its leftover from this one.
                         answer: state.is_ephemeral(node).then_some(*grant),
                     });
                 }
@@ -309,11 +313,11 @@ impl<'a> PlanningRound<'a> {
             return Some(command);
         }
 
-        if let Some(hold) = &operation.interventions.hold {
+        if let Some(pause) = &operation.interventions.hold {
             // Nodes that already act may finish; nothing else is decided.
             let verdicts = self.collect_verdicts(step);
             self.waiting
-                .insert(0, gate::describe_pause(operation, hold));
+                .insert(0, gate::describe_pause(operation, pause));
             return settle_command(self.state, operation, verdicts);
         }
 
@@ -348,6 +352,7 @@ impl<'a> PlanningRound<'a> {
             return Some(stop);
         }
 
+        // Continue without (*excuse*) a node that cannot act, if the others need not wait for it.
         if let Some(excuse) = rescue::plan_excuse(self, step) {
             return Some(excuse);
         }
@@ -376,7 +381,8 @@ impl<'a> PlanningRound<'a> {
 
     /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
     fn plan_barrier(&mut self, step: &Step) -> Option<Command> {
-        // Gather the evidence before the gate, which may ask a person to approve the wave.
+        // The automatic checks come first, because `gate::evaluate` below may ask a person to
+        // approve the wave. A closed gate has either a command or a recorded reason to wait.
         let removal_waits = barrier::check_removal_barrier(self, step);
         if !removal_waits.is_empty() {
             self.waiting.extend(removal_waits);
@@ -385,6 +391,8 @@ impl<'a> PlanningRound<'a> {
         if let WaveGate::Closed(command) = database::evaluate_gate(self, step) {
             return command;
         }
+        // Wait if no node is left to verify the release, if two machines claim to be the same node,
+        // or if traffic is still being watched.
         let missing_evidence = ephemeral::check_nodes_remain(self)
             .or_else(|| clones::check_operation(self))
             .or_else(|| traffic::wave::check_watches(self, step));
@@ -404,6 +412,7 @@ impl<'a> PlanningRound<'a> {
 
         let summary = barrier::summarize(self, step);
         let checked = traffic::summary::describe_step(self, step);
+        // A removal's barrier may rest on a scan for entities. The default grant means "no scan".
         let scanned = fence::required_scan(self.state, self.operation, self.operation.cursor)
             .unwrap_or_default();
         Some(self.advance_command(summary, checked, Some(scanned)))
@@ -449,7 +458,7 @@ impl<'a> PlanningRound<'a> {
         })
     }
 
-    /// Replaces each held node by a reason to wait.
+    /// Removes the nodes that a person has put on hold, and records a reason to wait for each.
     fn remove_held_nodes(&mut self, nodes: &mut Vec<NodeId>) {
         nodes.retain(|node| {
             let hold =

@@ -2,6 +2,9 @@
 //!
 //! It manages the tokens of people, scripts and joining machines, issues certificates to agents and
 //! members, rotates the certificate authority, and turns on encryption in a running cluster.
+//!
+//! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
+//! are *join tokens*, which a new machine *redeems* for its first certificate.
 
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token, fingerprint};
 use kctl_shared::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
@@ -27,6 +30,8 @@ const DEFAULT_TTL_MS: u64 = 3_600_000;
 const MAX_TTL_MS: u64 = 5 * 365 * DAY_MS;
 /// Most machines that may join with one token.
 const MAX_USES: u32 = 10_000;
+/// The `uses` in the view of a token that is not for joining.
+const USES_NOT_COUNTED: u32 = 0;
 /// Characters of a token's name.
 const MAX_NAME_CHARS: usize = 100;
 /// The reason in the audit log for requests that have no such field.
@@ -197,7 +202,9 @@ fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault
 fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenView {
     let used = token.used();
     let (role, group, uses) = match &token.purpose {
-        TokenPurpose::Requests { role, group, .. } => (role.as_str(), group.as_ref(), 0),
+        TokenPurpose::Requests { role, group, .. } => {
+            (role.as_str(), group.as_ref(), USES_NOT_COUNTED)
+        }
         TokenPurpose::Nodes { group, uses } => (JoinRole::Node.as_str(), Some(group), *uses),
         TokenPurpose::Members { uses } => (JoinRole::Member.as_str(), None, *uses),
     };
@@ -205,7 +212,7 @@ fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenView {
         "revoked"
     } else if token.expires_at <= now {
         "expired"
-    } else if uses > 0 && used >= uses {
+    } else if uses != USES_NOT_COUNTED && used >= uses {
         "used"
     } else {
         "valid"
@@ -342,6 +349,7 @@ impl AuthService for Api {
                         .get(&id)
                         .map(|token| token.expires_at.to_proto())
                 }),
+                // An operator who provides the certificates also provides their authorities.
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
                     None => self
@@ -515,11 +523,11 @@ impl AuthService for Api {
         request: Request<v1::EncryptRequest>,
     ) -> Result<Response<v1::EncryptResponse>, Status> {
         let v1::EncryptRequest { reason, force } = self.accept_as_leader(request).await?;
-        let (is_secured, requires_credentials) = self
+        let (had_authority, requires_credentials) = self
             .consensus
             .with_state(|state| (state.access.is_secured(), state.access.required));
         // Only the response to the first call has the administrator's token.
-        let token = if is_secured {
+        let token = if had_authority {
             String::new()
         } else {
             self.begin_encryption(&reason).await?.to_string()
@@ -530,7 +538,7 @@ impl AuthService for Api {
         } else {
             self.machines_without_newest_certificate(force).await?
         };
-        if is_secured && !requires_credentials && machines_without_certificate.is_empty() {
+        if had_authority && !requires_credentials && machines_without_certificate.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }
         let trusted = self

@@ -43,6 +43,7 @@ impl Api {
         // `force` it need not share a root with the current one, so every member must also be up:
         // a member that misses such a change is locked out for good.
         let members = self.consensus.members();
+        // The question about stored artifacts only serves to see which members answer.
         let answering_members = self.artifacts.holdings().await;
         for (id, member) in &members {
             // Only a test: the certificate is thrown away.
@@ -117,13 +118,14 @@ impl Api {
         let members = join_all(members).await.into_iter().flatten();
 
         let inventory = &self.inventory;
-        let certified = inventory.authorities_by_node();
+        let authority_by_node = inventory.authorities_by_node();
         let mut nodes: Vec<NodeId> = self
             .consensus
             .with_state(|state| state.nodes.keys().cloned().collect());
         nodes.retain(|node| {
-            let is_behind = certified.get(node) != Some(&newest);
-            is_behind && (!force || inventory.is_connected(node))
+            let is_behind = authority_by_node.get(node) != Some(&newest);
+            let may_be_locked_out = force && !inventory.is_connected(node);
+            is_behind && !may_be_locked_out
         });
         Ok(members
             .chain(nodes.into_iter().map(Subject::Node))

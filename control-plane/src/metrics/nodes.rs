@@ -110,21 +110,21 @@ impl Tally {
     pub(super) fn count(&mut self, view: &StatusView) {
         self.update_series(view);
 
-        // The map is built anew, which forgets the nodes that have gone.
-        let mut previous_counts = std::mem::take(&mut self.nodes);
+        // Move each node's counts to a new map. That forgets the nodes that have gone.
+        let mut counts = BTreeMap::new();
         for node in &view.nodes {
-            if let Some((id, mut last)) = previous_counts.remove_entry(&node.id) {
+            if let Some((id, mut last)) = self.nodes.remove_entry(&node.id) {
                 if is_reporting(node) {
                     self.add_growth(node, &mut last);
                 }
-                self.nodes.insert(id, last);
+                counts.insert(id, last);
             } else if is_reporting(node) {
                 // A node's first report only sets the baseline, because its counts may be from
                 // before this member started.
-                self.nodes
-                    .insert(node.id.clone(), LastCounts::from_report(node));
+                counts.insert(node.id.clone(), LastCounts::from_report(node));
             }
         }
+        self.nodes = counts;
     }
 
     /// Adds the node's reloads and errors since `last` to the counters, and updates `last`.
@@ -163,6 +163,7 @@ impl Tally {
             .collect();
         for node in view.nodes.iter().filter(|node| is_reporting(node)) {
             groups.insert(&node.group);
+            // Plugins that kctl has not installed get a series too.
             let names = node
                 .found
                 .iter()

@@ -5,6 +5,9 @@
 //!
 //! The disk has two *slots* for a snapshot's body, and a *head* record that names the valid one. A
 //! new snapshot goes into the other slot, so a crash always leaves a complete one.
+//!
+//! The *epoch* is a number that distinguishes a restored cluster from the original. A *spec* is the
+//! desired state of a node, which its agent gets through a *session* with a member.
 
 use std::io;
 use std::path::Path;
@@ -30,6 +33,9 @@ use crate::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by};
 const HEAD_KEY: &[u8] = b"head";
 const BODY_PREFIX: &[u8] = b"snap/";
 const REMOVED_KEY: &[u8] = b"removed";
+
+/// The epoch of a member that belongs to no cluster yet.
+const NO_EPOCH: u64 = 0;
 
 fn removed_fault() -> Fault {
     Fault::new(
@@ -86,7 +92,7 @@ impl Machine {
                 proposed_at: batch.proposed_at,
             };
             let caller = callers.next().map_or(CONTROL_PLANE, String::as_str);
-            // A new node changes only its own spec.
+            // A new node changes only its own spec, so the other sessions need not wake.
             let is_registration = matches!(command, Command::RegisterNode { .. });
 
             let before = AgentInputs::of(&self.state);
@@ -203,7 +209,7 @@ pub(super) struct EpochReader(Weak<RwLock<Machine>>);
 impl EpochReader {
     /// Like [`StateMachine::epoch`]; 0 if the machine was dropped.
     pub(super) fn get(&self) -> u64 {
-        self.0.upgrade().map_or(0, |machine| epoch(&machine))
+        self.0.upgrade().map_or(NO_EPOCH, |machine| epoch(&machine))
     }
 }
 
@@ -212,7 +218,7 @@ fn epoch(machine: &RwLock<Machine>) -> u64 {
     if machine.applied.is_some() {
         machine.state.epoch
     } else {
-        0
+        NO_EPOCH
     }
 }
 
@@ -295,7 +301,8 @@ impl StateMachine {
         }
     }
 
-    /// Records permanently that this member was removed from its cluster.
+    /// Records permanently that this member was removed from its cluster. Returns the error with
+    /// which it stops.
     pub(super) fn mark_removed(&self) -> Fault {
         if let Err(error) = self
             .disk

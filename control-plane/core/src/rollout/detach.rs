@@ -14,6 +14,9 @@
 //!
 //! `--step` pauses the operation *before* the barrier, because a barrier that was passed days ago
 //! proves nothing.
+//!
+//! A `plan…` function returns the command to propose. `round.wait` and `round.wait_for` record a
+//! reason to wait instead, and return `None`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,8 +59,8 @@ pub(crate) fn plan_entity_work(
         return Some(command);
     }
 
-    // The detach step handles the entities that it finds. Only one that is found later restarts the
-    // removal.
+    // Only an entity that is found after the detach step restarts the removal. After an abort, the
+    // applier's work is no longer `Detach`, and entities may exist.
     if step.kind == StepKind::Detach || work != EntityWork::Detach {
         return None;
     }
@@ -97,7 +100,7 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
             "these data planes take their configuration from another group, \
              which no longer has the plugin"
         };
-        return Some(round.advance_command(summary.into(), None, None));
+        return Some(end_step_command(round, summary.into()));
     }
 
     // Wait for a scan under the applier's current grant. An older scan may have missed entities.
@@ -155,7 +158,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     }
 }
 
-/// Finds the nodes besides the applier whose declarative configuration still has the plugin.
+/// Finds the nodes besides the applier whose declarative configuration still has the plugin. Only
+/// *staying* nodes count: those that are neither leaving, nor ephemeral and silent.
 fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -> Vec<&'a NodeId> {
     let plugin = round.operation.plugin.as_str();
     round
@@ -259,7 +263,14 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         "{} deleted, 0 references left (checked twice)",
         operation.entities.len()
     );
-    Some(round.advance_command(summary, None, None))
+    Some(end_step_command(round, summary))
+}
+
+/// The command that ends the detach step.
+fn end_step_command(round: &PlanningRound<'_>, summary: String) -> Command {
+    let traffic_summary = None;
+    let required_scan = None;
+    round.advance_command(summary, traffic_summary, required_scan)
 }
 
 /// For how long the slowest node of the group may still use the deleted entities, because its
@@ -329,9 +340,10 @@ fn is_data_plane(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     }
 }
 
-/// The applier's answer to its current grant, if it has finished a scan under it. The operation id
-/// is compared too: the node may work for two operations, and one decision may have given both the
-/// same grant for a new scan.
+/// The applier's scan under its current grant, and the whole report that contains it.
+///
+/// The operation id is compared too, because the node may work for two operations that have the
+/// same grant.
 pub(crate) fn applier_report<'a>(
     round: &PlanningRound<'a>,
 ) -> Option<(&'a EntityReport, &'a AgentReport)> {
@@ -367,8 +379,9 @@ fn can_be_applier(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 fn plan_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
     let operation = round.operation;
 
-    // A reachable applier that lacks the plugin has re-created nothing, so its lease does not
-    // matter. Before the step ends, `attach` waits until it knows that it was replaced.
+    // An unreachable applier may still be writing, so its lease has to expire first. A reachable
+    // one is replaced only if it lacks the plugin during a rollback. It then cannot have re-created
+    // entities, and the attach step waits until it knows that it was replaced.
     let current = operation.applier.as_ref().map(|applier| CurrentApplier {
         node: &applier.node,
         may_be_writing: !is_reachable(round, &applier.node),
@@ -390,7 +403,8 @@ fn plan_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) 
     if successors.is_empty() && current.is_some_and(|applier| !applier.may_be_writing) {
         return None;
     }
-    // A hold or a closed window keeps a removal from beginning, but not from changing its applier.
+    // The first applier begins the removal, which a hold or a closed maintenance window forbids.
+    // Later changes of the applier are always allowed.
     if operation.is_untouched()
         && let Some(waiting) = limits::check_group_open(round, StepKind::Detach)
     {

@@ -1,4 +1,5 @@
-//! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25).
+//! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25 in
+//! ARCHITECTURE.md).
 //!
 //! Kong's workers take a while to use a plugin configuration (an *entity*) after it was written,
 //! and no API tells when they do. So the leader waits for the longest delay that Kong's settings
@@ -136,6 +137,7 @@ fn collect_unserved(
         return Ok(unserved);
     }
 
+    // An *excused* node is one that the operation continues without.
     let writers = configs::writers(round.state, &operation.group, &group.configs);
     for node in writers.filter(|node| !operation.interventions.excused.contains_key(*node)) {
         let report = configs::report_of(round.state, round.fleet, &group.configs, node);
@@ -167,7 +169,9 @@ fn find_obstacle(
         state, fleet, now, ..
     } = *round;
 
-    if !fleet.can_write_configs(node, now) && fleet.liveness(node, now) != Liveness::Unknown {
+    // A node that has not reported to this leader yet may still be reachable.
+    let is_liveness_known = fleet.liveness(node, now) != Liveness::Unknown;
+    if is_liveness_known && !fleet.can_write_configs(node, now) {
         // An unreachable node matters only if it has its own declarative file: a database keeps the
         // entities without it. An ephemeral node may simply have ended.
         let is_needed = group.configs.in_files && !state.is_ephemeral(node);
@@ -218,6 +222,7 @@ fn find_unpropagated_write(
     node: &NodeId,
     report: &ConfigReport,
 ) -> Option<Failure> {
+    // A write outside of a new revision is reported as `healed`.
     let node_time = report.healed.as_ref()?.at;
     // The time of that write is on the node's clock.
     let written_at = NodeTraffic::of(round.fleet, node)
@@ -244,6 +249,7 @@ fn find_refused_configs(
     round: &PlanningRound<'_>,
     report: &ConfigReport,
 ) -> BTreeMap<String, Failure> {
+    // `lacking` maps the id of each newly rejected configuration to its plugin.
     let mut refused = report.refused.clone();
     refused.retain(|id, _| {
         report

@@ -9,9 +9,11 @@
 //! plugins that the group lacks, they become *leftovers*, which its agent has to remove.
 //!
 //! A silent node's Kong may still run. So the node leaves the steps of operations, but stays in the
-//! state: operations name it as excused, and the plugins that they remove become its leftovers. To
-//! take part again, it has to arrive again. An *absent* one has probably ended, or is still
-//! starting. Operations name it too, but are not partial because of it.
+//! state. Operations continue without it (they *excuse* it), and the plugins that they remove
+//! become its leftovers. To take part again, it has to arrive again.
+//!
+//! A silent node is also *absent* if it has probably ended, or is still starting. An operation
+//! lists such a node as excused too, but still counts as a complete success.
 //!
 //! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow
 //! with every pod, and pods would push the changes of people out of the audit log.
@@ -80,7 +82,7 @@ pub(super) fn change(
 fn forget(state: &mut ClusterState, at: LogStamp, node: &NodeId, cause: Departure) {
     churn::record_departure(state, at, node, cause);
 
-    // A decommission must hold even if the node returns, so only that leaves a tombstone.
+    // Only a decommissioned node leaves a *tombstone*, which keeps it from returning unapproved.
     let is_decommissioned = state
         .nodes
         .get(node)
@@ -119,8 +121,8 @@ fn ensure_start_is_registered(
     )))
 }
 
-/// Checks that the agent may take the name. `replaces` identifies the record that the leader saw
-/// under this name.
+/// Checks that the agent may take the name. `replaces` is the log position of the record that the
+/// leader saw under this name when it decided.
 fn ensure_may_take_name(
     state: &ClusterState,
     node: &NodeId,
@@ -158,6 +160,7 @@ fn arrive(
         plugins,
     } = agent;
 
+    // For running operations, an earlier node of this name has now departed.
     churn::record_departure(state, at, node, Departure::Replaced);
     // The nonce identifies an installation of the agent.
     let former =

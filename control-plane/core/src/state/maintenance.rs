@@ -1,6 +1,10 @@
 //! Changes that people make to nodes and groups: hold, decommission and readmit nodes, set windows
 //! and other limits.
 //!
+//! A *hold* keeps kctl from changing a node or group. A *spec* is a node's desired state, and a
+//! *grant* is the log position that allows the node to act on it. A *barrier* is the check that
+//! ends a step of an operation. A node is *staying* unless it is leaving, or ephemeral and silent.
+//!
 //! # Leaving
 //!
 //! 1. A person decommissions the node. From then on, no operation waits for it.
@@ -67,7 +71,9 @@ pub(super) fn is_already_applied(state: &ClusterState, node: &NodeId, change: &N
             .is_some_and(|hold| hold.drain == *drain),
         NodeChange::Unhold => record.hold.is_none(),
         NodeChange::Decommission { attested } => {
-            record.leaving.is_some() && !record.keeps_plugins() && !attested
+            let is_removing_plugins = record.leaving.is_some() && !record.keeps_plugins();
+            // Attesting that the machine is gone still has an effect: it deletes the node at once.
+            is_removing_plugins && !attested
         }
         NodeChange::LeaveWithPlugins => record.keeps_plugins(),
         NodeChange::Stay => record.leaving.is_none(),
@@ -137,14 +143,15 @@ pub(super) fn change_node(
             begin_leaving(state, at, &node, reason, LeavingPlugins::Keep);
         }
         NodeChange::Stay => {
-            // Running operations have passed their barriers without this node.
+            // This cancels the decommissioning. Any running operation is in the way, because it has
+            // passed its barriers without this node.
             ensure_no_operation(state, &node, |_| true)?;
             let record = node_mut(state, &node)?;
             record.leaving = None;
             record.anew = Some(at.grant());
         }
         NodeChange::Forget { answer, .. } => {
-            ensure_proof_is_current(state, &node, answer)?;
+            ensure_report_is_current(state, &node, answer)?;
             remove_with_tombstone(state, at, &node);
         }
         NodeChange::Readmit { nonce, boot, since } => {
@@ -164,7 +171,7 @@ pub(super) fn change_node(
 
 /// Checks the report on which the leader forgets a leaving node. `answer` has the number of the
 /// agent start that sent it, and the grant that it quoted; older logs have none.
-fn ensure_proof_is_current(
+fn ensure_report_is_current(
     state: &ClusterState,
     node: &NodeId,
     answer: Option<(u64, Grant)>,
@@ -353,7 +360,7 @@ pub(super) fn remove_with_tombstone(state: &mut ClusterState, at: LogStamp, node
     );
 }
 
-/// Deletes the node's record and its leftovers.
+/// Deletes the node's record, and forgets its *leftovers*: plugins that it has yet to remove.
 pub(super) fn erase_record(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
     let record = state.nodes.remove(node)?;
     for group in state.groups.values_mut() {
@@ -395,7 +402,8 @@ fn readmit(
 
     let record = node_mut(state, node)?;
     // Another installation takes over the plugins that the former one placed.
-    record.succeeds |= record.nonce != nonce;
+    let is_successor = record.nonce != nonce;
+    record.succeeds |= is_successor;
     record.nonce = nonce;
     record.boot = boot;
     record.since = at.grant();
@@ -438,6 +446,7 @@ pub fn has_outdated_state(state: &ClusterState, node: &NodeId, generation: u64) 
         .filter_map(|step| step.nodes.get(node))
         .filter(|entry| entry.verdict == Some(Verdict::Verified))
         .filter_map(|entry| entry.grant)
+        // A generation is a log index too. Grants up to `since` were for a former installation.
         .any(|grant| grant.index > generation && grant > since)
 }
 

@@ -1,4 +1,5 @@
-//! Adds uncaught plugin errors and other harm to the view of a node.
+//! Adds uncaught plugin errors to the view of a node, and other *harm* to its clients: crashes,
+//! growing memory, more 5xx or slower requests.
 //!
 //! An error is *ongoing* until it stops, or a later change ends it. For an ongoing error, and for
 //! harm, the view suggests a command that undoes kctl's last change before it.
@@ -33,16 +34,8 @@ const CLEAN_AFTER_RELOAD_MS: u64 = 1_000;
 /// A change that kctl made in a group.
 struct PastChange {
     at: Timestamp,
-    /// `None` if the change itself took something back.
+    /// `None` if the change is itself an undo or a rollback, which kctl never suggests undoing.
     undo_command: Option<String>,
-}
-
-impl PastChange {
-    /// `undo_to` is set if the change is itself an undo. Then `command` is not suggested.
-    fn new(at: Timestamp, undo_to: Option<u32>, command: Option<String>) -> Self {
-        let undo_command = if undo_to.is_some() { None } else { command };
-        Self { at, undo_command }
-    }
 }
 
 impl ViewSources<'_> {
@@ -106,8 +99,7 @@ impl ViewSources<'_> {
         }
     }
 
-    /// Adds a condition for each other harm to the node's clients: crashes, growing memory, more
-    /// 5xx or slower requests.
+    /// Adds a condition for each kind of harm that the node shows.
     pub(super) fn add_harm(&self, node: &NodeId, group: &GroupName, view: &mut v1::NodeView) {
         for harm in later::find_harm(self.state, self.fleet, node, self.now) {
             let mut condition = v1::Condition::from(harm);
@@ -139,14 +131,31 @@ impl ViewSources<'_> {
         let mut changes = Vec::new();
         for (plugin, history) in &group.history {
             if let Some(last) = history.last() {
-                let command = format_plugin_undo(plugin.as_str(), history, name);
-                changes.push(PastChange::new(last.at, last.undo_to, command));
+                let is_undo = last.undo_to.is_some();
+                let undo_command = if is_undo {
+                    None
+                } else {
+                    format_plugin_undo(plugin.as_str(), history, name)
+                };
+                changes.push(PastChange {
+                    at: last.at,
+                    undo_command,
+                });
             }
         }
         if let Some(revision) = group.configs.newest() {
-            let command = Some(SuggestedCommand::new("config undo").group(name).to_string());
-            changes.push(PastChange::new(revision.at, revision.undo_to, command));
+            let is_undo = revision.undo_to.is_some();
+            let undo_command = if is_undo {
+                None
+            } else {
+                Some(SuggestedCommand::new("config undo").group(name).to_string())
+            };
+            changes.push(PastChange {
+                at: revision.at,
+                undo_command,
+            });
         }
+        // A rollback is a change too. Take its own time, not the time at which a node notices it.
         let config_delay_ms = 0;
         if let Some(at) = later::find_last_revert(self.state, name, config_delay_ms) {
             changes.push(PastChange {
@@ -200,9 +209,10 @@ impl ViewSources<'_> {
         let last_revert =
             later::find_last_revert(self.state, group, traffic.report.config_delay_ms);
         let last_reload = traffic.history.reloads().next();
-        last_revert.is_some_and(|at| since <= at && at <= self.now)
-            || last_reload
-                .is_some_and(|at| since <= at && at.plus_ms(CLEAN_AFTER_RELOAD_MS) <= self.now)
+        let has_reverted = last_revert.is_some_and(|at| since <= at && at <= self.now);
+        let has_reloaded = last_reload
+            .is_some_and(|at| since <= at && at.plus_ms(CLEAN_AFTER_RELOAD_MS) <= self.now);
+        has_reverted || has_reloaded
     }
 
     /// The command that undoes kctl's last change of the plugin or its configurations before

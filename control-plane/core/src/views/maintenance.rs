@@ -1,5 +1,8 @@
 //! The view of a group, and the conditions of a node that is held, being decommissioned or
 //! rejected, or that has *leftovers*: plugins that were removed from its group without it.
+//!
+//! A *condition* is a problem or note in a node's view. A person *holds* a node or group to keep
+//! kctl from changing it. A node is *leaving* while it is being decommissioned.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
@@ -70,6 +73,7 @@ pub(super) fn add_hold_and_leaving(
             message: describe_leaving(id, leaving, fleet),
             facts: None,
         });
+        // The API uses the message of a hold for a decommissioning too.
         view.leaving = Some(v1::HoldView {
             reason: leaving.reason.clone(),
             since: Some(leaving.since.to_proto()),

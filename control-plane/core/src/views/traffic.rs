@@ -31,7 +31,7 @@ impl Sample<'_> {
         self.history.since(self.from)
     }
 
-    /// The same node's baseline, which ends where this sample begins.
+    /// The same node's traffic before the change. It ends where this sample begins.
     fn baseline(&self) -> Self {
         let length_ms = verdict::measure_baseline(self.history, self.from).ms;
         Self {
@@ -65,6 +65,7 @@ impl ViewSources<'_> {
             .collect();
         let first_reload = new_samples.iter().map(|sample| sample.from).min()?;
 
+        // *Staying* nodes are neither being decommissioned, nor ephemeral and silent.
         let old_samples: Vec<_> = self
             .state
             .staying_nodes_of(&operation.group)

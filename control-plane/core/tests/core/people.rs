@@ -15,7 +15,8 @@ use crate::world::{World, node};
 pub type ActionCounts = BTreeMap<&'static str, usize>;
 
 impl World {
-    /// Intervenes like the API: expands steps from the current state, then proposes the command.
+    /// Proposes the intervention, and checks that repeating it is harmless. The error is the code
+    /// of the rejection.
     pub fn intervene(&mut self, what: Intervention) -> Result<(), String> {
         // Each request needs an id of its own, or it would count as a retry.
         let accepted = self.operation().interventions.notes.len();
@@ -53,6 +54,7 @@ impl World {
         self.intervene(Intervention::Resume)
     }
 
+    /// Approves the current wave of nodes, so that the operation may go on to the next.
     pub fn promote(&mut self) -> Result<(), String> {
         let step = self.operation().cursor;
         self.intervene(Intervention::Promote { step })
@@ -73,6 +75,7 @@ impl World {
         self.intervene(Intervention::Retry { from, steps })
     }
 
+    /// Lets the operation continue without node number `n`.
     pub fn excuse(&mut self, n: usize) -> Result<(), String> {
         self.intervene(Intervention::Excuse { node: node(n) })
     }
@@ -108,20 +111,21 @@ impl World {
         accepted: &mut ActionCounts,
     ) {
         for _ in 0..rounds {
-            let n = self.rng.random_range(0..nodes);
+            let node_index = self.rng.random_range(0..nodes);
             let failed_only = self.rng.random_bool(0.5);
-            // Most rounds have no intervention.
+            // Each action has a chance of 1 in 90, and a second draw makes the drastic ones rarer.
+            // All other rounds only run chaos: a lossy network with random faults.
             let (verb, outcome) = match self.rng.random_range(0..90_usize) {
                 0 => ("pause", self.pause()),
                 1 => ("resume", self.resume()),
                 2 => ("promote", self.promote()),
                 3 => ("retry", self.retry(failed_only)),
-                4 if self.rng.random_bool(0.2) => ("excuse", self.excuse(n)),
+                4 if self.rng.random_bool(0.2) => ("excuse", self.excuse(node_index)),
                 5 if self.rng.random_bool(0.1) => ("abort", self.abort()),
                 6 if self.operation().kind != OperationKind::Remove
                     && self.rng.random_bool(0.1) =>
                 {
-                    self.unload_by_hand(n);
+                    self.unload_by_hand(node_index);
                     continue;
                 }
                 _ => {
@@ -137,11 +141,14 @@ impl World {
 
     /// Continues a paused operation, whatever it waits for.
     pub fn continue_if_paused(&mut self) {
-        if self.phase() == Phase::Paused
-            && self.promote().is_err()
-            && self.resume().is_err()
-            && let Err(code) = self.retry_failed()
-        {
+        if self.phase() != Phase::Paused {
+            return;
+        }
+        let outcome = self
+            .promote()
+            .or_else(|_| self.resume())
+            .or_else(|_| self.retry_failed());
+        if let Err(code) = outcome {
             panic!(
                 "seed {}: nothing helps: {code}: {:#?}",
                 self.seed,

@@ -112,6 +112,7 @@ impl Api {
     ) {
         let failure = match self.undo_revision(group, revision, harm).await {
             Ok(response) if response.revision == NO_REVISION => explain_missing_revision(response),
+            // The undo was stored as a new revision.
             Ok(_) => return,
             Err(fault) if is_last_try => fault.into(),
             Err(fault) => {
@@ -156,6 +157,7 @@ impl Api {
         let update = ConfigUpdate {
             // Do not undo a revision that a person has added meanwhile.
             base: Some(revision),
+            // Do not watch the undo itself, or it could be undone in turn.
             check: TrafficCheck::Off,
             ..update
         };

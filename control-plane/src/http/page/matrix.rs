@@ -56,7 +56,7 @@ impl<'a> Matrix<'a> {
         let mut installed = Reach::all(&view.plugins, &view.nodes);
         installed.retain(|reach| groups.contains(&reach.plugin.group));
 
-        // The least healthy plugins get the columns, which are then shown by name.
+        // The selected plugin and the least healthy ones get the columns, in alphabetical order.
         let ranks = rank_by_worst_state(&installed, nodes);
         let mut names: Vec<&str> = ranks.keys().copied().collect();
         names.sort_by_key(|name| (*name != selected_plugin, ranks[name]));

@@ -147,7 +147,7 @@ fn events(request: &PageRequest, node: &str) -> Vec<Event> {
         );
     }
 
-    // The sort is stable: of two events at the same moment, the later one has to come first too.
+    // Reverse before the stable sort, so that events with the same time are newest first too.
     events.reverse();
     events.sort_by_key(|event| Reverse(millis(&event.at)));
     events.truncate(MAX_EVENTS);

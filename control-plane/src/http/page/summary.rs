@@ -83,10 +83,13 @@ fn tab_title(view: &StatusView, tiles: &[Tile]) -> String {
 /// E.g. `✖ kong-2, kong-3: rate-guard is in use but not enabled in kong.conf`.
 fn headline(problem: &AttentionView) -> String {
     let named = first_nodes(problem);
-    let nodes = match problem.nodes.len() - named.len() {
-        _ if named.is_empty() => String::new(),
-        0 => format!("{}: ", named.join(", ")),
-        more => format!("{} and {more} more: ", named.join(", ")),
+    let more = problem.nodes.len() - named.len();
+    let nodes = if named.is_empty() {
+        String::new()
+    } else if more == 0 {
+        format!("{}: ", named.join(", "))
+    } else {
+        format!("{} and {more} more: ", named.join(", "))
     };
     format!(
         "{} {nodes}{}",
@@ -219,6 +222,7 @@ fn nodes_tile(view: &StatusView) -> Tile {
 
 fn plugins_tile(view: &StatusView) -> Tile {
     let value = view.plugins.len().to_string();
+    // A `Reach` tells how many nodes run a plugin.
     let (changing, settled): (Vec<_>, Vec<_>) = Reach::all(&view.plugins, &view.nodes)
         .into_iter()
         .partition(|r| !r.plugin.operation.is_empty());

@@ -7,8 +7,9 @@
 //! of one error, which the agent reports by its first and its latest time. A change is *reverted*
 //! if it was rolled back or undone.
 //!
-//! An agent reports times by its own clock. The leader aligns the two clocks by taking the end of
-//! the timeline to be the moment at which it arrived.
+//! The *timeline* has the node's counts of requests and errors in short slices of time. An agent
+//! reports times by its own clock. The leader aligns the two clocks by taking the end of the
+//! timeline to be the moment at which it arrived.
 
 use std::ops::Range;
 
@@ -115,8 +116,8 @@ impl<'a> NodeTraffic<'a> {
         now.since(self.history.until) < MAX_REPORT_AGE_MS
     }
 
-    /// Whether a change meets traffic here. The time before it counts too, because a harmful change
-    /// may keep requests from ending.
+    /// Whether the node has traffic by which to judge a change. Traffic just before the change
+    /// counts too, because a harmful change may keep requests from ending.
     pub fn is_busy(&self, changed_at: Timestamp, now: Timestamp) -> bool {
         self.is_fresh(now) && (self.report.busy || self.had_steady_traffic(changed_at))
     }
@@ -169,6 +170,7 @@ impl<'a> NodeTraffic<'a> {
             .errors
             .iter()
             .filter(|error| lua_errors::has_plugin(error))
+            // An operation on the faulty release itself deals with that release's errors.
             .filter(|error| !lua_errors::has_own_operation(state, group, error))
             .filter(|error| self.is_new_error(state, error, changed_at))
             .filter(|error| {

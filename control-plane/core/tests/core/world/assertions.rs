@@ -1,5 +1,9 @@
 //! Assertions about the [`World`]. Tests call the public ones. The world itself runs the others,
 //! after each command and after each step of an agent.
+//!
+//! An *entity* is a plugin configuration in Kong. An agent's `staged` releases are those whose
+//! files it has. An operation continues without an *excused* node, and includes only *staying*
+//! nodes: those that are neither leaving, nor ephemeral and silent.
 
 use kctl_core::rollout;
 use kctl_core::state::operation::{OperationKind, StepKind};
@@ -194,8 +198,9 @@ impl World {
                 .is_none_or(|record| record.leaving.is_some())
         };
         let has_deleted_files = agent.has_had_files && agent.staged.is_empty();
-        if self.operation().kind != OperationKind::Remove || is_leaving(node) || !has_deleted_files
-        {
+        let has_finished_removal =
+            self.operation().kind == OperationKind::Remove && has_deleted_files;
+        if !has_finished_removal || is_leaving(node) {
             return;
         }
         let excused = &self.operation().interventions.excused;

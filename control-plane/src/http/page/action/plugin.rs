@@ -19,6 +19,9 @@ use crate::http::page::plugin::PluginInGroup;
 use crate::http::page::request::into_message;
 use crate::http::page::{PageRequest, link};
 
+/// Stands for the revision before the newest one in an [`UndoRequest`].
+const PREVIOUS_REVISION: u32 = 0;
+
 #[derive(Debug)]
 pub(in crate::http::page) struct PluginAction {
     verb: Verb,
@@ -31,7 +34,7 @@ pub(in crate::http::page) struct PluginAction {
 
 #[derive(Clone, Copy, Debug)]
 enum Verb {
-    /// To this revision; 0: the one before the newest.
+    /// Returns to the revision with this number, or to [`PREVIOUS_REVISION`].
     Undo(u32),
     Remove,
 }
@@ -155,7 +158,7 @@ impl Action for PluginAction {
         let to = &request.query.to;
         let verb = match request.verb.as_str() {
             "remove" => Verb::Remove,
-            "undo" if to.is_empty() => Verb::Undo(0),
+            "undo" if to.is_empty() => Verb::Undo(PREVIOUS_REVISION),
             "undo" => Verb::Undo(to.parse().map_err(|_| {
                 Fault::new(
                     Code::REVISION_NOT_FOUND,

@@ -125,6 +125,7 @@ pub fn load_rocks_config() -> Result<kctl_source::Config, Fault> {
         servers,
         credentials,
         directory,
+        // A file that cannot be read may name servers, so pass its error on.
         unreadable: if path.is_file() { text.err() } else { None },
     })
 }

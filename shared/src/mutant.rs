@@ -3,6 +3,9 @@
 //!
 //! Only builds with debug assertions have them; in a release build [`Mutant::is_planted`] is a
 //! constant `false`.
+//!
+//! A *spec* is a node's desired state, an *entity* is a plugin configuration in Kong, and a *wave*
+//! is a set of nodes that change together. A person can *hold* a node or group to block changes.
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)+) => {
@@ -21,7 +24,7 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// `apply` trusts the proposer.
+    /// A command is validated only when it is proposed, and not again when it is applied.
     GuardOnlyAtPropose,
     /// No scan for entities follows after the last node with an Admin API dropped the plugin.
     SkipFinalScan,
@@ -70,7 +73,7 @@ mutants! {
     SilentNodeUnnamed,
     /// An ephemeral node that returns keeps the plugins that were removed meanwhile.
     ReturnerKeepsRemoved,
-    /// A late goodbye removes the node that has the name now.
+    /// A departed node's late goodbye message removes the new node of the same name.
     StaleGoodbyeCounts,
     /// A wave passes although its release harms clients.
     HarmIgnored,

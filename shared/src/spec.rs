@@ -115,10 +115,9 @@ impl ReleaseRef {
         }
     }
 
-    /// The settings that the agent adds to kong.conf for it.
+    /// The settings that the agent adds to kong.conf for it: none without `set_nginx`.
     pub fn applied_nginx_settings(&self) -> impl Iterator<Item = &NginxSetting> {
-        let count = if self.set_nginx { self.nginx.len() } else { 0 };
-        self.nginx.iter().take(count)
+        self.set_nginx.then_some(&self.nginx).into_iter().flatten()
     }
 
     /// Whether both are the same files, placed by the same method, with the same settings. Versions

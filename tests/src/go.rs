@@ -1,7 +1,8 @@
 //! An auth plugin in Go, its servers, and clients that check its answers.
 //!
-//! For the stand-in, the executables are copies of `plugin-server`. For a real Kong,
-//! `KCTL_TEST_GO_BUILD` names a command that builds them with go-pdk: `COMMAND VERSION MODE FILE`.
+//! For the stand-in, kctl's imitation of Kong, the executables are copies of `plugin-server`. For a
+//! real Kong, `KCTL_TEST_GO_BUILD` names a command that builds them with go-pdk: `COMMAND VERSION
+//! MODE FILE`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -36,7 +37,7 @@ word_enum! {
         Panic = "panic",
         /// It panics on every 50th request.
         PanicSome = "panic-some",
-        /// Its `-dump` fails as root.
+        /// Its `-dump`, which describes the plugin to Kong, fails if root runs it.
         Rootless = "rootless",
     }
 }

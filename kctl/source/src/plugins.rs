@@ -13,7 +13,8 @@ use crate::{FetchedSources, Source, rocks};
 impl FetchedSources {
     /// The first source, with all others as its libraries.
     pub fn one_plugin(&self) -> Vec<Source> {
-        self.group_by_plugin(|_| false)
+        let is_further_plugin = |_: &Source| false;
+        self.group_by_plugin(is_further_plugin)
     }
 
     /// The source of each plugin. A library belongs to the plugin before it.
@@ -24,16 +25,8 @@ impl FetchedSources {
         }
 
         let mut plugins = Vec::new();
-        for mut source in self.group_by_plugin(|source| self.contains_plugin(source)) {
-            // A choice names one plugin to pack from the source. Without choices, the command's own
-            // options apply.
-            if source.choices.is_empty() {
-                plugins.push(source.clone());
-            }
-            for choice in std::mem::take(&mut source.choices) {
-                source.options.choice = choice;
-                plugins.push(source.clone());
-            }
+        for source in self.group_by_plugin(|source| self.contains_plugin(source)) {
+            plugins.extend(split_by_choice(source));
         }
         Ok(plugins)
     }
@@ -43,7 +36,7 @@ impl FetchedSources {
         if was_added_as_plugin {
             return true;
         }
-        match self.explain_why_no_single_plugin(source) {
+        match self.find_packing_error(source) {
             None => true,
             // With these two errors, the source has a plugin, and only needs --name.
             Some(code) => matches!(code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN),
@@ -68,10 +61,13 @@ impl FetchedSources {
     pub(super) fn put_plugins_first(&mut self) -> bool {
         let is_library = |source: &Source| {
             source.choices.is_empty()
-                && self.explain_why_no_single_plugin(source) == Some(Code::NO_PLUGIN_FOUND)
+                && self.find_packing_error(source) == Some(Code::NO_PLUGIN_FOUND)
         };
-        if !self.sources.first().is_some_and(is_library) {
-            return !self.sources.is_empty();
+        let Some(first) = self.sources.first() else {
+            return false;
+        };
+        if !is_library(first) {
+            return true;
         }
 
         let mut plugins_first = Vec::new();
@@ -90,7 +86,8 @@ impl FetchedSources {
                 plugins_first.append(&mut libraries);
             }
         }
-        if plugins_first.is_empty() {
+        let has_only_libraries = plugins_first.is_empty();
+        if has_only_libraries {
             return false;
         }
 
@@ -100,7 +97,7 @@ impl FetchedSources {
     }
 
     /// The code that says why the source is not exactly one plugin; `None` if it is one.
-    fn explain_why_no_single_plugin(&self, source: &Source) -> Option<Code> {
+    fn find_packing_error(&self, source: &Source) -> Option<Code> {
         let loaded = source.load(&self.options.load);
         if self.is_library_mistaken_for_plugin(source, &loaded) {
             return Some(Code::NO_PLUGIN_FOUND);
@@ -126,6 +123,7 @@ impl FetchedSources {
             // With `NAME_UNKNOWN`, packing has found the files of a plugin, but no name for it.
             Err(error) => return error.code == Code::NAME_UNKNOWN,
         };
+        // The supposed plugin is only a part of the library if they share a file.
         plugin_files
             .iter()
             .any(|file| modules.iter().any(|(_, bytes)| *bytes == file.bytes))
@@ -141,4 +139,20 @@ impl FetchedSources {
         let contents = RockContents::read(path, self.catalog.lua()).ok()?;
         contents.plugins().is_empty().then_some(contents.modules)
     }
+}
+
+/// Returns a copy of the source for each of its *choices*, which each name one plugin to pack from
+/// it. A source without choices stays as it is, with the command's own options.
+fn split_by_choice(source: Source) -> Vec<Source> {
+    if source.choices.is_empty() {
+        return vec![source];
+    }
+    let mut copies = Vec::new();
+    for choice in &source.choices {
+        let mut copy = source.clone();
+        copy.choices.clear();
+        copy.options.choice = choice.clone();
+        copies.push(copy);
+    }
+    copies
 }

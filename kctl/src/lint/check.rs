@@ -66,7 +66,8 @@ pub fn check_package(
         }
     }
 
-    // An error without a file belongs to the module that was being loaded.
+    // An error without a file belongs to the module that was being loaded. The child sends an empty
+    // name for "no module".
     let file = match last_module {
         Some(module) if !module.is_empty() => {
             user_path(loaded, &format!("{}.lua", module.replace('.', "/")))
@@ -125,6 +126,7 @@ pub(super) fn build_job<'a>(
         kong: kong.into(),
         known: kong.clone(),
         files,
+        // Files of the sources that were not packed, in case the plugin requires one.
         beside: package
             .left_out
             .iter()

@@ -25,12 +25,12 @@ pub trait Role {
     /// pointless.
     async fn wait_until_ready(&self) -> Result<(), Fault>;
 
-    /// Gives a node's agent the plugins of `--local`.
+    /// Hands the plugins that were installed with `--local`, without a cluster, to a node's agent.
     fn take_over(&self) -> Result<(), Fault> {
         Ok(())
     }
 
-    /// Runs the boot gate of a node once.
+    /// Corrects a node's plugins for Kong's next start.
     async fn prepare_kong(&self) {}
 
     /// Logs the user in at the first member.
@@ -147,7 +147,8 @@ fn create_user() -> Result<(), Fault> {
     .map(drop)
 }
 
-/// Gives a data directory without a store to its user, with the certificate that may be in it.
+/// Creates a new member's data directory, and changes its owner. Joining may have put a certificate
+/// there already, so the files change their owner too.
 fn give_directory_to(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
     create_directory(path, 0o700)?;
     for entry in fs::read_dir(path)? {

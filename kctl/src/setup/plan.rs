@@ -74,6 +74,7 @@ pub struct MemberFacts {
     pub user_exists: bool,
     /// It has a join token and no certificate yet.
     pub needs_certificate: bool,
+    /// It is the member that creates the cluster.
     pub is_first: bool,
     pub is_running: bool,
     pub is_on_loopback: bool,
@@ -88,7 +89,8 @@ pub struct NodeFacts {
     pub kong_unit: Option<String>,
     /// That unit requires the boot gate already.
     pub has_gate: bool,
-    /// The directory of `--local` that has plugins of this Kong.
+    /// The directory of the plugins that were installed on this Kong with `--local`, without a
+    /// cluster.
     pub local: Option<PathBuf>,
 }
 
@@ -115,11 +117,13 @@ pub enum Step {
     /// Gets a certificate for the join token.
     Join,
     CreateUser,
+    /// Creates the data directory, and makes the system user its owner.
     OwnDataDir(PathBuf),
     CopyExecutable {
         from: PathBuf,
         to: PathBuf,
     },
+    /// Creates a link to kctl under the name of a daemon.
     Link(PathBuf),
     Write {
         path: PathBuf,

@@ -220,6 +220,8 @@ impl Node {
         self.refresh_iterator(&data);
     }
 
+    /// Brings the router to the version of `data`. That counts as a build only if routes or
+    /// services have changed.
     fn refresh_router(&self, data: &Rc<Data>) {
         let routes_changed =
             entities_differ(&self.router_data.borrow(), data, &["services", "routes"]);
@@ -234,6 +236,7 @@ impl Node {
     fn refresh_iterator(&self, data: &Rc<Data>) {
         let plugins_changed = entities_differ(&self.iterator_data.borrow(), data, &["plugins"]);
         if !plugins_changed {
+            // Only note the new version, so that the iterator no longer counts as behind.
             *self.iterator_data.borrow_mut() = Rc::clone(data);
             return;
         }
@@ -263,12 +266,12 @@ impl Node {
                 Ok(())
             })?;
         self.shared.notify_config_change();
-        self.adopt(&self.store().read()?);
+        self.load_declarative(&self.store().read()?);
         Ok(())
     }
 
     /// Takes a new declarative configuration into service at once.
-    pub fn adopt(&self, data: &Rc<Data>) {
+    pub fn load_declarative(&self, data: &Rc<Data>) {
         self.build_router(data);
         self.build_iterator(data);
         self.shared.count_router_build();
@@ -282,7 +285,7 @@ impl Node {
             && self.seen_local_writes.get() != self.shared.config_version()
             && let Ok(data) = self.store().read()
         {
-            self.adopt(&data);
+            self.load_declarative(&data);
         }
     }
 

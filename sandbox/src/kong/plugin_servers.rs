@@ -54,7 +54,8 @@ impl Server {
     /// Kong 3.1 to 3.4 use a server only after they have checked it, and they check only the
     /// servers that they start.
     fn is_usable(&self) -> bool {
-        self.start.is_some() || !version::since(3, 1, 0) || version::since(3, 5, 0)
+        let needs_start_command = version::since(3, 1, 0) && !version::since(3, 5, 0);
+        self.start.is_some() || !needs_start_command
     }
 }
 
@@ -93,6 +94,7 @@ pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, Strin
             .find(|description| description["Name"] == plugin)
             .cloned()
         {
+            // With an empty path, every call of the plugin fails to connect.
             description["Socket"] = if server.is_usable() {
                 server.socket.to_string_lossy().into()
             } else {

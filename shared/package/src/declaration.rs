@@ -66,6 +66,7 @@ impl Package {
         files.sort();
         check::check_plugin_files(&self.plugin, &files)?;
         self.files = sort_and_hash(files);
+        // A generated version contains the digest, which has just changed.
         Ok(self.with_fresh_version())
     }
 }

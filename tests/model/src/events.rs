@@ -1,4 +1,8 @@
 //! Connects the model to the checker: the events that can happen next, and the properties to check.
+//!
+//! A *spec* is a node's desired state, and an *entity* is a plugin configuration in Kong. One node,
+//! the *applier*, *scans* Kong for entities under a lease. [`crate::invariants`] describes the
+//! properties `I1` to `End`.
 
 use stateright::{Model, Property};
 
@@ -35,6 +39,7 @@ pub enum Action {
     },
     /// An agent takes one step towards its spec.
     Act(usize),
+    /// An agent sends its report.
     Report(usize),
     /// The newest report, or one from before the agent's last restart, reaches the leader.
     DeliverReport {
@@ -85,7 +90,8 @@ impl Model for Setup {
 
     fn next_state(&self, world: &World, action: Action) -> Option<World> {
         let mut next = world.clone();
-        if !step::apply_action(self, &mut next, action) || next == *world {
+        let is_possible = step::apply_action(self, &mut next, action);
+        if !is_possible || next == *world {
             return None;
         }
         crate::invariants::check_state(self, &mut next);
@@ -116,7 +122,8 @@ impl Model for Setup {
 pub const STUCK: &str = "Stuck";
 
 fn is_stuck(setup: &Setup, world: &World) -> bool {
-    if world.cluster.lock.is_none() || world.history.has_violation() {
+    let has_running_operation = world.cluster.lock.is_some();
+    if !has_running_operation || world.history.has_violation() {
         return false;
     }
     let mut actions = Vec::new();
@@ -124,6 +131,10 @@ fn is_stuck(setup: &Setup, world: &World) -> bool {
     !actions
         .into_iter()
         .any(|action| setup.next_state(world, action).is_some())
+}
+
+fn has_departed_node(world: &World) -> bool {
+    world.cluster.gone != EMPTY
 }
 
 fn has_ended_as(world: &World, kind: Kind, phase: Phase) -> bool {
@@ -150,13 +161,13 @@ fn goal_property(goal: Goal) -> Property<Setup> {
                 && has_ended_as(world, Kind::Remove, Phase::Succeeded)
         },
         Goal::LeftThenInstalled => |_, world| {
-            world.cluster.gone != EMPTY && has_ended_as(world, Kind::Install, Phase::Succeeded)
+            has_departed_node(world) && has_ended_as(world, Kind::Install, Phase::Succeeded)
         },
         Goal::LeftThenDone => |_, world| {
-            world.cluster.gone != EMPTY && has_ended_as(world, Kind::Remove, Phase::Succeeded)
+            has_departed_node(world) && has_ended_as(world, Kind::Remove, Phase::Succeeded)
         },
         Goal::LeftThenCompensated => |_, world| {
-            world.cluster.gone != EMPTY && has_ended_as(world, Kind::Remove, Phase::Compensated)
+            has_departed_node(world) && has_ended_as(world, Kind::Remove, Phase::Compensated)
         },
         Goal::JoinedThenDone => |_, world| {
             world.history.joined_while_disabling

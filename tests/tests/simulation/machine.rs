@@ -72,15 +72,15 @@ pub struct Machine {
     pub clients: Option<Clients>,
     /// Clients keep a websocket to every set of workers.
     pub has_websockets: bool,
-    /// How many of the `old_workers` sets such a websocket keeps.
+    /// How many sets at the beginning of `old_workers` such websockets keep alive.
     pub long_lived_sets: usize,
 }
 
 impl Machine {
     pub fn new(has_admin_api: bool) -> Self {
-        let foreign = PluginName::parse(UNMANAGED_PLUGIN).unwrap();
+        let unmanaged = PluginName::parse(UNMANAGED_PLUGIN).unwrap();
         let conf = Conf {
-            listed: BTreeSet::from([foreign.clone()]),
+            listed: BTreeSet::from([unmanaged.clone()]),
             link_dir: None,
         };
         Self {
@@ -89,7 +89,7 @@ impl Machine {
             pid: 1,
             prepared: conf.clone(),
             conf,
-            loaded: Workers::from([(foreign, None)]),
+            loaded: Workers::from([(unmanaged, None)]),
             old_workers: Vec::new(),
             stored: BTreeMap::new(),
             link_dirs: BTreeMap::new(),

@@ -109,6 +109,7 @@ impl Node {
             .create_link_dir(process.reserve_link_dir_number(), &wanted);
         self.machine.conf.edit(&wanted);
         self.machine.prepared = self.machine.conf.clone();
+        // On a pod, the ledger also records that kong.conf has these plugins now.
         let is_ephemeral = is_pod(&spec.node);
         if is_ephemeral {
             record_arranged(&mut process.ledger, spec, &wanted, is_ephemeral);
@@ -159,6 +160,7 @@ pub struct World {
     pub checker: Checker,
     /// How often each kind of fault has happened.
     pub counts: BTreeMap<&'static str, u64>,
+    /// How many events have happened.
     pub events: u64,
     /// The source of unique ids.
     pub serial: u64,
@@ -184,6 +186,7 @@ impl World {
             orphans: BTreeSet::new(),
             config_store: ConfigStore::default(),
             // Every fourth seed changes configurations.
+            // The regression seeds do not, so that they still replay the runs that once failed.
             configures: seed % 4 == 3 && !super::REGRESSION_SEEDS.contains(&seed),
             config_rng: SmallRng::seed_from_u64(!seed),
             pods: Pods::of(seed),
@@ -290,7 +293,8 @@ impl World {
         }
     }
 
-    /// The grant for configurations that the leader would confirm to this node now.
+    /// An agent asks the leader before it writes configurations. Returns the *grant* (log position)
+    /// of its task, if this node still has the task and can reach the leader.
     fn confirmed_config_grant(&self, id: &NodeId) -> Option<Grant> {
         let (applier, grant) = self
             .cluster
@@ -336,6 +340,8 @@ impl World {
 
     fn check_agent(&mut self, id: &NodeId, events: Vec<AgentEvent>) -> Result<(), Violation> {
         let node = &self.nodes[id];
+        // The *fence* is the epoch and generation of the agent's stored spec. It must never go back
+        // within one installation of the agent, which the nonce identifies.
         let fence = node.agent.fence();
         let nonce = node.agent.ledger.nonce.clone();
         self.checker.check_fence(id, &nonce, fence)?;
@@ -343,6 +349,7 @@ impl World {
 
         for event in events {
             if let AgentEvent::EntityDeleted { id } = &event {
+                // Tell the checks of configurations that this entity may be missing.
                 self.config_store.note_drift(id, None);
             }
             match &event {
@@ -363,6 +370,7 @@ impl World {
     }
 
     /// Queues commands of the member `from` for the log. Returns the proposal's id.
+    /// `waiting_report` is an agent's report whose stream is blocked until they are committed.
     pub fn propose(
         &mut self,
         from: usize,

@@ -2,6 +2,9 @@
 //!
 //! A list of plugins passes three stages, as in a real Kong: it is written to kong.conf, *prepared*
 //! into the prefix, and *loaded* by a reload or a start. The plugins' files are real.
+//!
+//! The agent links the releases that Kong should load into a *link directory*. An argument `in_use`
+//! lists the plugins that have configurations (*entities*); Kong rejects a list without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -76,9 +79,9 @@ pub struct Node {
 
 impl Node {
     pub fn new(name: &str, is_admin_enabled: bool, root: &Path) -> Self {
-        let foreign: PluginName = UNMANAGED_PLUGIN.parse().expect("a valid name");
+        let unmanaged: PluginName = UNMANAGED_PLUGIN.parse().expect("a valid name");
         let conf = Conf {
-            listed: BTreeSet::from([foreign.clone()]),
+            listed: BTreeSet::from([unmanaged.clone()]),
             link_dir: None,
         };
         Self {
@@ -88,7 +91,7 @@ impl Node {
             pid: 1,
             prepared: conf.clone(),
             conf,
-            loaded: WorkerSet::from([(foreign, None)]),
+            loaded: WorkerSet::from([(unmanaged, None)]),
             old_worker_sets: Vec::new(),
             unproven: BTreeSet::new(),
             state_dir: root.join(name).join("state"),
@@ -141,7 +144,8 @@ impl Node {
         Some(workers)
     }
 
-    /// Whether the release passes every preflight, but does not load in a reload on this node.
+    /// Whether a test has marked the release's handler to fail in a reload on this node. Such a
+    /// release still passes the test in a scratch Kong, so it forces a rollback.
     fn is_poisoned(&self, plugin: &PluginName, digest: &Digest) -> bool {
         let handler = fs::read_to_string(self.release_dir(plugin, digest).join("handler.lua"));
         handler.is_ok_and(|text| text.contains(&format!("poison for {}\n", self.name)))

@@ -36,8 +36,9 @@ impl Index {
                 ..Self::default()
             },
             Err(mut failure) => {
-                // Without a manifest, kctl cannot tell which rocks a server has, and must not skip
-                // it. Only a directory that does not exist counts as a dead mirror.
+                // Callers may skip a server that is `Down`, but not one that has `Refused`. A
+                // server without a manifest may still have the rock, so it must not be skipped,
+                // unless it is a directory that does not exist.
                 if failure.kind == FailureKind::Missing {
                     failure.kind = if server.is_missing_directory() {
                         FailureKind::Down

@@ -27,7 +27,8 @@ use crate::query::all_nodes;
 /// everywhere by accident.
 pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     let group = args.group.clone().unwrap_or_default();
-    let all_nodes = args.all_nodes || args.local || (args.group.is_some() && args.nodes.is_empty());
+    let names_only_group = args.group.is_some() && args.nodes.is_empty();
+    let all_nodes = args.all_nodes || args.local || names_only_group;
     let names_nodes = !args.nodes.is_empty();
     // Both ways to choose the nodes were used, or neither.
     if all_nodes == names_nodes {
@@ -159,6 +160,7 @@ pub async fn finish(
         progress::is_done,
     )
     .await?;
+    // A removal may be asked to stop after one of its steps, as by `kctl plugin disable`.
     if progress::has_stopped(&view) {
         return ctx
             .printer
@@ -191,14 +193,17 @@ pub async fn follow_rollback(
         OperationView::has_ended,
     )
     .await?;
-    let is_restored = view.phase == Phase::Aborted
-        || view.phase == Phase::Compensated
-        || evidence::describe_rollback(&view).is_some();
-    if is_restored && view.refused.is_empty() {
+    // `Compensated` ends an aborted removal that has restored the plugin.
+    let is_rolled_back_install = evidence::describe_rollback(&view).is_some();
+    let is_restored =
+        view.phase == Phase::Aborted || view.phase == Phase::Compensated || is_rolled_back_install;
+    let has_all_configs_again = view.refused.is_empty();
+    if is_restored && has_all_configs_again {
         return ctx
             .printer
             .print_value(&view, name, || describe_success(&view));
     }
+    // Scripts get the operation before the error. The text for people stays empty.
     if !ctx.printer.is_table() {
         ctx.printer.print_value(&view, name, String::new)?;
     }

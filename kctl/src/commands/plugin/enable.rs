@@ -34,15 +34,26 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
 
     // A disabled plugin always has an operation: its paused removal.
     let may_be_disabled = !plugin.operation.is_empty();
-    if !may_be_disabled {
-        if all_nodes || !nodes.is_empty() {
-            return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
-        }
-        let output = serde_json::json!({"started": false});
-        return ctx.printer.print_value(&output, &resource_name, || {
-            format!("✔ {name} is not disabled; nothing to do.\n")
-        });
+    if may_be_disabled {
+        return abort_removal(ctx, &name, &plugin, &flow).await;
     }
+    if all_nodes || !nodes.is_empty() {
+        return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
+    }
+    let output = serde_json::json!({"started": false});
+    ctx.printer.print_value(&output, &resource_name, || {
+        format!("✔ {name} is not disabled; nothing to do.\n")
+    })
+}
+
+/// Enables a disabled plugin again. Fails if its operation is not a paused removal.
+async fn abort_removal(
+    ctx: &CommandContext,
+    name: &str,
+    plugin: &PluginView,
+    flow: &FlowArgs,
+) -> Outcome {
+    let resource_name = format!("plugin/{name}");
 
     let removal = ensure_disabled(fetch_operation(ctx, &plugin.operation).await?)?;
     let request = StepInRequest {
@@ -70,7 +81,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
             view.version
         )
     };
-    follow_rollback(ctx, &view.id, &flow, &resource_name, describe_success).await
+    follow_rollback(ctx, &view.id, flow, &resource_name, describe_success).await
 }
 
 /// Installs on more nodes the release that some nodes already have.
@@ -111,6 +122,7 @@ async fn install_on_more_nodes(
         digest: plugin.digest,
         version: plugin.version.clone(),
         target: Some(Target { all_nodes, nodes }),
+        // The release may replace modules of Kong: that was allowed at its first install.
         allow_shadow: true,
         ..build_install_request(&plugin.group, flow)?
     };

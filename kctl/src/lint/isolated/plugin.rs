@@ -1,8 +1,9 @@
 //! Checks a plugin: loads its Lua in a VM that simulates Kong, and scans its source text.
 //!
 //! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`KnownKong` lists Kong's), and
-//! replaces all other modules with stubs. Part of the simulated Kong is the stand-in's Lua
-//! (`kctl_sandbox::kong::prelude`), so a change there can change lint results.
+//! replaces all other modules with stubs. The simulation shares Lua code with the *stand-in*,
+//! kctl's imitation of Kong for tests. So a change of `kctl_sandbox::kong::prelude` can change lint
+//! results.
 //!
 //! The Lua scripts get one table, `host`, through which they read the job and send their results.
 //!
@@ -140,18 +141,19 @@ fn run(
     let always_requires = move |_: &Lua, pair: (String, String)| Ok(unconditional.contains(&pair));
     host.set("always_requires", lua.create_function(always_requires)?)?;
 
-    // boot.lua builds Kong's environment, and meta.lua the checks of schemas.
-    let chunk = |source: &str, name: &str| {
+    // boot.lua builds Kong's environment, and meta.lua the checks of schemas. `doubt` tracks
+    // whether the plugin has used something simulated, so that an error may be the linter's own.
+    let compile = |source: &str, name: &str| {
         lua.load(source)
             .set_name(format!("={name}"))
             .into_function()
     };
     budget.renew(MAX_INSTRUCTIONS);
-    let environment: Table = chunk(BOOT, "boot")?.call(&host)?;
+    let environment: Table = compile(BOOT, "boot")?.call(&host)?;
     let validators: LuaValue = load_builtin(&lua, "validators")?.call("validators")?;
     let version: Table = load_builtin(&lua, "version")?.call("version")?;
     let meta: Table =
-        chunk(META, "meta")?.call((&host, environment.get::<Table>("doubt")?, validators))?;
+        compile(META, "meta")?.call((&host, environment.get::<Table>("doubt")?, validators))?;
 
     // Each module of the plugin gets a new budget of instructions.
     let module_budget = Rc::clone(&budget);
@@ -162,7 +164,7 @@ fn run(
     host.set("loading", create_sender(&lua, sink, loading)?)?;
 
     // The script catches the plugin's errors. An error that arrives here is the linter's own.
-    let outcome = chunk(script, "judge")?.call::<()>((
+    let outcome = compile(script, "judge")?.call::<()>((
         &host,
         &environment,
         meta,
@@ -198,6 +200,8 @@ fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
         .map(|f| f.key.as_str())
         .filter(|k| k.ends_with(".lua"));
     host.set("files", lua_files.collect::<Vec<_>>())?;
+
+    // `host.provides(module)` and `host.bundled(plugin)` tell what comes with this Kong.
     let known = job.known.clone();
     host.set(
         "provides",
@@ -236,7 +240,7 @@ fn add_file_access(
     let mut files_by_key: HashMap<String, (mlua::LuaString, String)> = HashMap::new();
     for (header, bytes) in job.files.iter().zip(files) {
         let source = lua.create_string(bytes)?;
-        files_by_key.insert(header.key.clone(), (source, chunk_name(header)));
+        files_by_key.insert(header.key.clone(), (source, name_for_lua_messages(header)));
     }
     host.set(
         "file",
@@ -255,7 +259,7 @@ fn add_file_access(
 }
 
 /// The name of a file for Lua, short enough that Lua's messages do not cut it.
-fn chunk_name(header: &FileHeader) -> String {
+fn name_for_lua_messages(header: &FileHeader) -> String {
     const MAX_LENGTH: usize = 55;
     let short = if header.chunk.len() <= MAX_LENGTH {
         &header.chunk

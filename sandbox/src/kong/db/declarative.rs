@@ -61,10 +61,9 @@ impl ParseError {
 
     /// The `message` of the Admin API's answer.
     pub fn message(&self) -> String {
-        let plain = json!({"error": self.text});
         format!(
             "declarative config is invalid: {}",
-            lua_text::one_line(self.fields.as_ref().unwrap_or(&plain))
+            lua_text::one_line(&self.fields())
         )
     }
 
@@ -88,7 +87,7 @@ impl ParseError {
 pub enum EntityError {
     /// Errors by field.
     Fields(Value),
-    /// The code itself failed.
+    /// The Lua code of the validation threw this error.
     Thrown(String),
 }
 
@@ -150,6 +149,7 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
         ..Data::default()
     };
     if data.entities.is_empty() {
+        // Kong reports a fixed hash for a configuration without entities.
         super::EMPTY_HASH.clone_into(&mut data.hash);
     }
     Ok(data)

@@ -12,6 +12,8 @@ use super::problem::{
 };
 use super::selection::Selection;
 
+/// The path of a field in a problem that names only a file and a line.
+const NO_PATH: &str = "";
 const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
 
 #[derive(Debug, Default)]
@@ -63,7 +65,13 @@ impl<'a> Header<'a> {
         if !self.has_version && problems.is_empty() {
             let at = FileLine { file: 0, line: 1 };
             let hint = "add this line at the top if it is a decK file: _format_version: \"3.0\"";
-            problems.add(FILE_INVALID, at, "", "no file has a _format_version", hint);
+            problems.add(
+                FILE_INVALID,
+                at,
+                NO_PATH,
+                "no file has a _format_version",
+                hint,
+            );
         }
     }
 
@@ -116,7 +124,7 @@ impl<'a> Header<'a> {
             Some((other, at)) if *other != name => {
                 let message = format!(
                     "the workspace is {name} here and {other} in {}",
-                    problems.place(*at, "")
+                    problems.place(*at, NO_PATH)
                 );
                 problems.add(
                     FILES_CONFLICT,
@@ -142,7 +150,7 @@ impl<'a> Header<'a> {
             if let Some(other) = self.configs.insert(&key.text, config) {
                 let message = format!(
                     "{} has a configuration of the same name",
-                    problems.place(other.node.at, "")
+                    problems.place(other.node.at, NO_PATH)
                 );
                 problems.add(
                     FILES_CONFLICT,

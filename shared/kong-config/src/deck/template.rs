@@ -10,7 +10,11 @@ use std::collections::BTreeSet;
 use super::problem::{DeckProblems, FileLine, TEMPLATE};
 use super::text::normalize_line_ends;
 
+/// Looks up an environment variable.
 pub(super) type Env<'a> = dyn Fn(&str) -> Option<String> + 'a;
+
+/// Problems here name no YAML field, because the YAML is not parsed yet.
+const NO_PATH: &str = "";
 
 const OPEN: &str = "${{";
 const CLOSE: &str = "}}";
@@ -93,17 +97,17 @@ pub(super) fn render(
         };
         let value = match expression::evaluate(rest, env) {
             Ok((value, length)) => {
-                rest = skip_expression(rest, length, &mut out);
+                rest = skip_expression_and_trim(rest, length, &mut out);
                 if value.len() > bytes_left {
                     let message = "the values of all expressions are larger than 16 MiB";
-                    problems.add(TEMPLATE, at, "", message, "use smaller values");
+                    problems.add(TEMPLATE, at, NO_PATH, message, "use smaller values");
                     break;
                 }
                 normalize_line_ends(value)
             }
             Err(error) => {
                 // Go on with a placeholder, so that all bad expressions are reported at once.
-                problems.add(TEMPLATE, at, "", error.message, error.hint);
+                problems.add(TEMPLATE, at, NO_PATH, error.message, error.hint);
                 failed_lines.push(at);
                 rest = skip_invalid_expression(rest);
                 PLACEHOLDER.to_owned()
@@ -127,7 +131,7 @@ pub(super) fn render(
 
 /// Returns what follows the expression in the first `length` bytes of `text`. As in Go, `${{- ` and
 /// ` -}}` also remove the white space before and after it.
-fn skip_expression<'a>(text: &'a str, length: usize, out: &mut Output) -> &'a str {
+fn skip_expression_and_trim<'a>(text: &'a str, length: usize, out: &mut Output) -> &'a str {
     let (expression, after) = text.split_at(length);
     if expression.starts_with("- ") {
         out.trim_end();

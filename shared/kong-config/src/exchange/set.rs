@@ -62,9 +62,11 @@ impl ConfigSet {
         }
     }
 
-    /// Records that Kong has this revision. kctl then disowns the deleted ids, because other tools
-    /// can use them again.
-    /// `was_refused` tells which ids Kong rejected; those still have to be created.
+    /// Records that Kong has this revision. kctl then stops owning the deleted ids, because other
+    /// tools can use them again.
+    ///
+    /// `was_refused` tells whether Kong has rejected an id. Such an id stays in `created`, because
+    /// kctl has yet to create its entity.
     pub fn mark_applied(&mut self, was_refused: impl Fn(&str) -> bool) {
         self.owned = self.ids();
         self.changed.clear();
@@ -139,6 +141,7 @@ impl ConfigSet {
                 edit.withdraw.insert(id.clone(), entry.name.clone());
             } else if is_usable(id) {
                 edit.put.push(Entry {
+                    // Use names, because without a database the ids differ from node to node.
                     scope: index.to_portable(&entry.scope),
                     ..entry.clone()
                 });
@@ -201,25 +204,27 @@ pub(super) fn follow_renames(
     let rows: HashMap<_, _> = kong.rows.iter().map(|row| (&row.id, row)).collect();
     for entry in entries {
         let Some(id) = &entry.id else { continue };
-        for part in ScopeKind::ALL {
-            let Some(reference) = entry.scope.get(part) else {
+        for kind in ScopeKind::ALL {
+            let Some(reference) = entry.scope.get(kind) else {
                 continue;
             };
-            let id_by_name = index.find(part, reference).ok();
+            let id_by_name = index.find(kind, reference).ok();
             let stored_id = parents
                 .get(id)
-                .and_then(|scope| index.find(part, scope.get(part)?).ok());
+                .and_then(|scope| index.find(kind, scope.get(kind)?).ok());
             // Without a database, a renamed object can have a new id too.
             let live_id = rows
                 .get(id)
                 .filter(|row| row.plugin == entry.name)
-                .and_then(|row| row.scope.get(part));
-            if let Some(object_id) = stored_id.or(id_by_name).or(live_id)
-                && Some(object_id) != id_by_name
-            {
+                .and_then(|row| row.scope.get(kind));
+            let Some(object_id) = stored_id.or(id_by_name).or(live_id) else {
+                continue;
+            };
+            let was_renamed = Some(object_id) != id_by_name;
+            if was_renamed {
                 entry
                     .scope
-                    .set(part, Some(index.reference(part, object_id)));
+                    .set(kind, Some(index.reference(kind, object_id)));
             }
         }
     }

@@ -15,7 +15,8 @@ use pubgrub::{DerivationTree, External, Ranges};
 use super::{Candidate, CandidateState, NoSolution, Problem};
 use crate::Requirement;
 
-/// A proof may go through every version of a rock; the newest ones explain it.
+/// The most reasons that an error lists. A proof may have one for every version of a rock, but
+/// those of the newest versions are enough.
 const MAX_REASONS: usize = 4;
 const MAX_LISTED_VERSIONS: usize = 5;
 

@@ -3,6 +3,9 @@
 //!
 //! A problem is an error if something does not work, or will not after the next restart. All other
 //! problems are warnings. [`remedy`] words the fixes.
+//!
+//! *Skew* is a difference between versions. A *condition* is a problem or note that the leader has
+//! attached to a node or the cluster. [`Code::todo`] is the standard advice for a code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -318,9 +321,11 @@ fn find_silent_agent(view: &NodeView) -> Option<AttentionItem> {
 }
 
 fn find_node_problems(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
-    let mut items = Vec::from_iter(find_silent_agent(node));
+    let silent_agent = find_silent_agent(node);
+    let is_silent = silent_agent.is_some();
+    let mut items = Vec::from_iter(silent_agent);
     // The last report of a silent ephemeral node is probably about a Kong that has gone.
-    if node.ephemeral && !items.is_empty() {
+    if node.ephemeral && is_silent {
         return items;
     }
 
@@ -373,7 +378,8 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
     items
 }
 
-/// The facts that came with a problem, or else those in the message of an older release.
+/// The structured details of a problem. An older kctl sends none, so they are then parsed from its
+/// message.
 fn read_facts(facts: Option<&ProblemFacts>, code: &Code, message: &str) -> ProblemFacts {
     facts
         .cloned()

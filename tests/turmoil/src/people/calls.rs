@@ -105,7 +105,8 @@ impl Person {
         faults_stopped: bool,
     ) -> Result<Option<String>, Violation> {
         let bytes = Bytes::from(package.to_artifact());
-        let upload = Vec::from_iter(messages(package, &bytes, ""));
+        let no_signature = "";
+        let upload = Vec::from_iter(messages(package, &bytes, no_signature));
         let sent = self.call_with_retries(move |channel| {
             let sent = tokio_stream::iter(upload.clone());
             async move { ArtifactServiceClient::new(channel).upload(sent).await }

@@ -92,16 +92,14 @@ impl<'a> Tree<'a> {
             "plugins = bundled{names}\nlua_package_path = {0}/?.lua;{0}/?/init.lua;;\n",
             dir.display()
         ) + &servers::render_settings(&Vec::from_iter(self.go_plugins()), dir);
-        let nginx = Some(
-            plugins
-                .values()
-                .flat_map(|plugin| plugin.release.nginx.clone())
-                .collect(),
-        );
+        let nginx = plugins
+            .values()
+            .flat_map(|plugin| plugin.release.nginx.clone())
+            .collect();
 
         // The agent's editor adds the nginx settings, as it does on a node.
         let change = ConfChange {
-            nginx,
+            nginx: Some(nginx),
             ..ConfChange::default()
         };
         let conf = KongConf::parse(text.as_bytes())
@@ -168,9 +166,9 @@ pub fn format_assignments(environment: &BTreeMap<String, String>) -> impl Iterat
 }
 
 fn format_assignment(name: &str, value: &str) -> String {
-    // The Lua path has semicolons, so a shell needs quotes around it. But `docker run --env-file`
-    // keeps the quotes in the value. With a semicolon after the first quote, Lua reads each quote
-    // as a separate entry of the path, which matches no file and does no harm.
+    // kong.env must work in a shell and with `docker run --env-file`. A shell needs quotes around
+    // the Lua path, but Docker keeps them in the value. So write `";/dir/?.lua;;"`: under Docker,
+    // each quote is then a separate entry of the path, which matches no file.
     if name == "KONG_LUA_PACKAGE_PATH" {
         return format!("{name}=\";{value}\"");
     }

@@ -2,6 +2,9 @@
 //!
 //! An instance is a copy of a plugin under another name; see [`crate::instance`]. Both options
 //! rewrite the plugin's files, so kctl downloads the installed release to see which it was given.
+//!
+//! [`Changes::of`] reads both from a package: the `original` plugin's name, and the `priority`. In
+//! a [`Source`], `choice.instance` is the value of `--as`.
 
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
@@ -71,7 +74,8 @@ pub fn keep_priority(
     if source.options.choice.instance.is_none() || Changes::of(&loaded.package).priority.is_some() {
         return Ok(loaded);
     }
-    instance::make(loaded, None, Changes::of(installed).priority)
+    let new_name = None;
+    instance::make(loaded, new_name, Changes::of(installed).priority)
 }
 
 /// Appends `+priority.N` to the version if the cluster has this version with the same sources, but
@@ -84,6 +88,7 @@ pub(super) async fn avoid_version_conflict(
     let Some(priority) = Changes::of(package).priority else {
         return Ok(());
     };
+    // Keep a version that the user has chosen.
     if source.options.choice.as_version.is_some() {
         return Ok(());
     }
@@ -98,6 +103,7 @@ pub(super) async fn avoid_version_conflict(
     let differs_only_in_priority = instance::with_priority(&other, priority)
         .is_ok_and(|other| other.digest() == package.digest());
     if differs_only_in_priority {
+        // SemVer allows only one `+`.
         let separator = if other.version.contains('+') {
             '.'
         } else {

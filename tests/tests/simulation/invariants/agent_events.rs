@@ -222,15 +222,15 @@ fn allows_drop(operation: &Operation, node: &NodeId, generation: u64) -> bool {
         // A reinstalled node starts over, so it may lack the plugin until it is told to enable it.
         _ => is_yet_to_enable(operation, node, generation),
     }
+}
 
-    /// Whether the node is in a wave of the install that has not dispatched it, or only after the
-    /// `generation` of the spec that the node follows.
-    fn is_yet_to_enable(install: &Operation, node: &NodeId, generation: u64) -> bool {
-        install
-            .steps_of(StepKind::Enable)
-            .filter_map(|wave| wave.nodes.get(node))
-            .any(|entry| entry.grant.is_none_or(|grant| grant.index > generation))
-    }
+/// Whether the node is in a wave of the install that has not dispatched it, or only after the
+/// `generation` of the spec that the node follows.
+fn is_yet_to_enable(install: &Operation, node: &NodeId, generation: u64) -> bool {
+    install
+        .steps_of(StepKind::Enable)
+        .filter_map(|wave| wave.nodes.get(node))
+        .any(|entry| entry.grant.is_none_or(|grant| grant.index > generation))
 }
 
 /// Checks files that a node deleted while their release is being removed from the group.

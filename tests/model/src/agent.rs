@@ -1,15 +1,18 @@
 //! The model's agent, as a sequence of smallest steps. Each changes one thing on the disk, in Kong
 //! or in the agent's memory, so that the checker can kill the agent between any two.
 //!
-//! - [`follow_spec`] accepts a spec.
+//! - [`follow_spec`] accepts a *spec*, the node's desired state. Its *generation* is its version.
 //! - [`act`] moves the node towards it: write kong.conf, prepare, reload, verify, or roll back.
 //! - [`begin_scan`] and [`continue_scan`] delete or re-create entities, if the node is the applier.
 //!
 //! An *entity* is a configuration of the plugin in Kong, and the *applier* is the one node that may
 //! change entities. A *grant* identifies the leader's decision behind a spec or a task.
 //!
-//! The model has one plugin, so a boolean says whether a place (kong.conf, the workers) has it. A
-//! [`Mask`] is a bit set of entities. `has_mutant` is true only in a test that plants that bug.
+//! The model has one plugin, so a boolean says whether a place has it. A change passes through
+//! `kong.in_conf` (kong.conf), `kong.prepared` (after `kong prepare`), `kong.loaded` (the workers)
+//! and `disk.proven` (the agent's record of what it has verified, and the target of a rollback).
+//!
+//! A [`Mask`] is a bit set of entities. `has_mutant` is true only in a test that plants that bug.
 
 use crate::cluster::NO_GRANT;
 use crate::invariants::Invariant;
@@ -46,6 +49,7 @@ pub enum SpecOutcome {
 /// `in_use` says that this Kong sees entities of the plugin. It then refuses a reload without it.
 pub fn act(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect> {
     let spec = machine.disk.spec;
+    // A copy, which keeps Kong's state from before this step.
     let kong = machine.kong;
     let kong_refuses = |listed: bool| in_use && !listed;
     let mut effect = Effect::Nothing;
@@ -166,8 +170,8 @@ fn are_files_needed(setup: &Setup, machine: &Machine) -> bool {
 pub fn follow_spec(setup: &Setup, machine: &mut Machine, spec: Spec) -> SpecOutcome {
     let current = machine.disk.spec;
     // This planted bug accepts a spec that is one generation too old.
-    let slack = u8::from(setup.has_mutant(Mutant::FenceOffByOne));
-    if spec.generation + slack < current.generation || spec == current {
+    let tolerated_age = u8::from(setup.has_mutant(Mutant::FenceOffByOne));
+    if spec.generation + tolerated_age < current.generation || spec == current {
         return SpecOutcome::Ignored;
     }
 
@@ -200,16 +204,17 @@ pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool 
     if !machine.has_lease || machine.scan.is_some() {
         return false;
     }
-    let is_settled = machine.task.is_some_and(|report| {
+    let has_final_result = machine.task.is_some_and(|report| {
         report.grant == task.grant
             && report.found == entities
             && report.clean_scans >= REQUIRED_CLEAN_SCANS
     });
-    if is_settled && !setup.has_mutant(Mutant::FenceByArrival) {
+    if has_final_result && !setup.has_mutant(Mutant::FenceByArrival) {
         // Another scan would have the same result.
         return false;
     }
 
+    // Of the task's entities, re-create those that Kong lacks, or delete those that it has.
     let todo = if task.recreates {
         without(task.entities, entities)
     } else if setup.has_mutant(Mutant::DeleteByName) {
@@ -255,7 +260,8 @@ pub fn continue_scan(setup: &Setup, machine: &mut Machine, entities: &mut Mask) 
     Some(deleted)
 }
 
-/// Puts the result of a complete scan into the agent's report.
+/// Puts the result of a complete scan into the agent's report. A scan is *clean* if it found the
+/// task's goal reached; the leader waits for [`REQUIRED_CLEAN_SCANS`] of these in a row.
 fn report_scan(setup: &Setup, machine: &mut Machine, scan: Scan) {
     let previous = machine.task.filter(|report| report.grant == scan.grant);
     let is_clean = if scan.recreates {

@@ -9,6 +9,10 @@
 //! A *spec* is the state that the leader wants on the node. The *ledger* is the agent's state file.
 //! An *entity* is a plugin configuration in Kong, and a *link directory* links the releases that
 //! one configuration of Kong loads.
+//!
+//! Of the actions, `Preflight` tests a list of plugins, and `Enact` reloads Kong with it. `Arrange`
+//! writes it for the next start of a Kong that is down, and `Confirm` records that start. The list
+//! that the agent last verified in Kong is the *proven* one.
 
 mod change;
 
@@ -357,6 +361,7 @@ impl Process {
                 wanted,
                 how,
             } => {
+                // While faults happen, a preflight may also pass a broken release.
                 if machine.passes_preflight(&wanted)
                     || (env.chaos && env.rng.random_bool(MISSED_ERROR_CHANCE))
                 {
@@ -448,7 +453,7 @@ impl Process {
     ) {
         wanted.link_dir = machine.create_link_dir(self.reserve_link_dir_number(), &wanted);
         machine.conf.edit(&wanted);
-        // A real start prepares by itself.
+        // A real Kong runs `kong prepare` when it starts. The simulated one needs that done here.
         machine.prepared = machine.conf.clone();
 
         let ledger = &mut self.ledger;

@@ -1,11 +1,18 @@
 //! Simulates maintenance: operators hold, decommission and approve nodes, and machines are lost,
 //! reinstalled or restored from an image.
 //!
-//! To *attest* is to decommission a node by declaring that it is gone, without waiting for its
-//! agent.
+//! - A *hold* forbids changes on a node or in a group.
+//! - A decommissioned node is *leaving* while its agent removes its plugins. Then the cluster
+//!   *forgets* it.
+//! - To *attest* is to decommission a node by declaring that it is gone, without waiting for its
+//!   agent.
+//! - The cluster rejects the agent of a reinstalled or restored machine until an operator
+//!   *approves* it. The *nonce* identifies one installation of an agent.
+//! - A *pod* is an ephemeral node.
 //!
-//! A *pod* is an ephemeral node, and `member` is the index of the control plane member that gets a
-//! request. Labels such as "node held" name an event in the statistics of a run.
+//! `self.nodes` has the simulated machines, and `self.cluster.nodes` the cluster's records of them.
+//! `member` is the index of the control plane member that gets a request. Labels such as "node
+//! held" name an event in the statistics of a run.
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::Command;
@@ -21,7 +28,7 @@ use super::machine::Machine;
 use super::pods::is_pod;
 use super::world::{Image, World};
 
-/// So many nodes always stay, so that operations have something to work on.
+/// The fewest nodes that remain in service, so that operations have something to work on.
 const MIN_NODES: usize = 2;
 /// The share of held nodes that are also taken out of their load balancer.
 const DRAIN_CHANCE: f64 = 0.5;
@@ -31,55 +38,98 @@ const MISTAKEN_ATTESTATION_CHANCE: f64 = 0.3;
 /// The chance that a decommissioned machine is off when the cluster forgets it.
 const SWITCHED_OFF_CHANCE: f64 = 0.6;
 
-// The numbers of two events in `random_maintenance`.
-const TAKE_IMAGE: i32 = 11;
-const RESTORE_IMAGE: i32 = 12;
+#[derive(Clone, Copy)]
+enum Event {
+    HoldNode,
+    ReleaseHolds,
+    BlockGroup,
+    /// Lets a node retry a failed change.
+    Retry,
+    Decommission,
+    LoseMachine,
+    Attest,
+    Reinstall,
+    TakeImage,
+    RestoreImage,
+    Approve,
+}
+
+/// The events to draw from. An event that is listed several times is more likely.
+const ALL_EVENTS: &[Event] = &[
+    Event::HoldNode,
+    Event::ReleaseHolds,
+    Event::ReleaseHolds,
+    Event::ReleaseHolds,
+    Event::BlockGroup,
+    Event::Retry,
+    Event::Decommission,
+    Event::Decommission,
+    Event::LoseMachine,
+    Event::Attest,
+    Event::Reinstall,
+    Event::TakeImage,
+    Event::RestoreImage,
+    Event::Approve,
+    Event::Approve,
+    Event::Approve,
+];
+const IMAGE_EVENTS: &[Event] = &[Event::TakeImage, Event::RestoreImage];
 
 impl World {
     /// Gives a random command for a node or the group, or changes a machine.
     pub fn random_maintenance(&mut self, member: usize) -> Result<(), Violation> {
         let id = self.random_node();
-        // The drawn number selects an arm below; an arm with more numbers is more likely. Few
-        // restored machines reveal the planted bug `OldStateAccepted`, so its test draws only the
-        // two events that lead to one.
-        let choices = if Mutant::OldStateAccepted.is_planted() {
-            TAKE_IMAGE..RESTORE_IMAGE + 1
-        } else {
-            0..16
-        };
-        match self.rng.random_range(choices) {
-            0 => {
+        match self.draw_maintenance_event() {
+            Event::HoldNode => {
                 let drain = self.rng.random_bool(DRAIN_CHANCE);
                 self.change_node(member, &id, "node held", NodeChange::Hold { drain });
             }
-            1..4 => self.release_holds(member),
-            4 => self.block_changes_in_group(member),
-            5..8 if self.is_leaving(&id) => {
+            Event::ReleaseHolds => self.release_holds(member),
+            Event::BlockGroup => self.block_changes_in_group(member),
+            // If the node is leaving already, the operator cancels its decommission instead.
+            Event::Retry | Event::Decommission if self.is_leaving(&id) => {
                 self.change_node(member, &id, "asked to stay", NodeChange::Stay);
             }
-            5 => self.change_node(member, &id, "tried again", NodeChange::Reconcile),
-            6 | 7 if self.can_spare(&id) => {
-                self.change_node(
-                    member,
-                    &id,
-                    "decommissioned",
-                    NodeChange::Decommission { attested: false },
-                );
+            Event::Retry => self.change_node(member, &id, "tried again", NodeChange::Reconcile),
+            Event::Decommission => {
+                if self.can_spare(&id) {
+                    let change = NodeChange::Decommission { attested: false };
+                    self.change_node(member, &id, "decommissioned", change);
+                }
             }
-            8 if self.can_spare(&id) && !is_pod(&id) => self.lose_machine(&id),
-            9 => {
+            Event::LoseMachine => {
+                if self.can_spare(&id) && !is_pod(&id) {
+                    self.lose_machine(&id);
+                }
+            }
+            Event::Attest => {
                 let has_attested = self.attest_lost_machine(member);
                 if !has_attested {
                     self.attest_by_mistake(member);
                 }
             }
-            10 if !is_pod(&id) => self.reinstall(&id),
-            TAKE_IMAGE => self.take_image(&id),
-            RESTORE_IMAGE => self.restore_image(&id),
-            13.. => self.approve(member),
-            _ => {}
+            Event::Reinstall => {
+                if !is_pod(&id) {
+                    self.reinstall(&id);
+                }
+            }
+            Event::TakeImage => self.take_image(&id),
+            Event::RestoreImage => self.restore_image(&id),
+            Event::Approve => self.approve(member),
         }
         Ok(())
+    }
+
+    fn draw_maintenance_event(&mut self) -> Event {
+        // One test switches on the bug `OldStateAccepted`, to show that the simulation finds it.
+        // That takes many restored machines, so the test draws no other events.
+        let events = if Mutant::OldStateAccepted.is_planted() {
+            IMAGE_EVENTS
+        } else {
+            ALL_EVENTS
+        };
+        let index: u32 = self.rng.random_range(0..events.len() as u32);
+        events[index as usize]
     }
 
     /// Holds the group, or gives it a maintenance window that is closed.
@@ -155,7 +205,7 @@ impl World {
         }
     }
 
-    /// Whether enough nodes stay without this one, at least one of them with an Admin API.
+    /// Whether enough other nodes are neither leaving nor held, and one of them has an Admin API.
     fn can_spare(&self, id: &NodeId) -> bool {
         let others: Vec<_> = self
             .nodes
@@ -224,7 +274,8 @@ impl World {
         }
     }
 
-    /// Approves an agent that was rejected.
+    /// Takes the first agent off the member's list of rejected ones, and approves it if it still
+    /// needs that.
     pub fn approve(&mut self, member: usize) {
         let inventory = &self.members[member].inventory;
         let rejection = inventory.with_fleet(|fleet| {
@@ -243,14 +294,15 @@ impl World {
 
         // A pod needs no approval, unless a person decommissioned it.
         let needs_approval = !is_pod(&id) || self.members[member].state.gone.contains_key(&id);
-        let is_waiting = needs_approval
-            && self
-                .nodes
-                .get(&id)
-                .is_some_and(|node| node.agent.ledger.nonce == rejection.nonce);
+        let is_agent_still_installed = self
+            .nodes
+            .get(&id)
+            .is_some_and(|node| node.agent.ledger.nonce == rejection.nonce);
+        let no_reason = String::new();
         if let Ok(command) =
-            rejection.into_approval(&self.members[member].state, id, connected, String::new())
-            && is_waiting
+            rejection.into_approval(&self.members[member].state, id, connected, no_reason)
+            && needs_approval
+            && is_agent_still_installed
         {
             self.count("approved");
             self.propose(member, vec![command], None);
@@ -267,7 +319,7 @@ impl World {
         };
         node.machine = Machine::new(node.machine.has_admin_api);
         node.machine.is_unaccepted = true;
-        // Its Kong cannot start while plugins that it lacks have entities.
+        // Kong stays down after this restart if it lacks a plugin that has configurations.
         node.machine.stop();
         node.machine.start(&used);
         node.agent = Agent::new(id, serial);
@@ -277,12 +329,13 @@ impl World {
 
     /// Makes an image of the machine, if nothing is changing.
     pub fn take_image(&mut self, id: &NodeId) {
-        let at_rest = !is_pod(id)
+        let is_converged_permanent_node = !is_pod(id)
             && self.cluster.live_operations().next().is_none()
             && self.spec_mismatch(id).is_none();
         let node = self.node_mut(id);
         let is_agent_idle = node.agent.process.as_ref().is_some_and(Process::is_at_rest);
-        if at_rest && is_agent_idle && node.machine.is_up && !node.machine.is_unaccepted {
+        let is_in_service = node.machine.is_up && !node.machine.is_unaccepted;
+        if is_converged_permanent_node && is_agent_idle && is_in_service {
             node.image = Some(Box::new(Image {
                 ledger: node.agent.ledger.clone(),
                 machine: node.machine.clone(),
@@ -292,8 +345,8 @@ impl World {
 
     /// Restores the machine from its image.
     fn restore_image(&mut self, id: &NodeId) {
-        // A leaving node without plugins may already have reported that. The leader would then be
-        // right to forget it, although the image has brought plugins back.
+        // Skip a leaving node that has removed all its plugins. It may have reported that already,
+        // and the leader would then forget a node to which the image has brought plugins back.
         if self.is_leaving(id) && self.nodes[id].machine.is_empty() {
             return;
         }
@@ -302,6 +355,7 @@ impl World {
         };
 
         self.cut_off(id);
+        // The image may have an older spec. Tell the checker that this step back is no violation.
         self.checker.forget_fence(&image.ledger.nonce);
         let used = plugins_in_use(&self.entities);
         let node = self.node_mut(id);
@@ -315,8 +369,7 @@ impl World {
         self.count("agent set back");
     }
 
-    /// Drops all messages of the machine, and all proposals that are based on them. Restoring a
-    /// machine takes longer than an election, so by then no former leader believes that it leads.
+    /// Drops all messages of the machine, and all proposals that are based on them.
     fn cut_off(&mut self, id: &NodeId) {
         let streams: Vec<_> = self
             .streams
@@ -332,6 +385,8 @@ impl World {
         }
         self.members.iter_mut().for_each(|member| member.close(id));
         self.to_agents.retain(|envelope| envelope.node != *id);
+        // Replacing a machine takes longer than an election, so by the time it is back, no former
+        // leader believes that it still leads.
         self.retire_deposed_leaders();
 
         while let Some(index) = self.proposals.iter().position(|proposal| {
@@ -344,7 +399,7 @@ impl World {
         }
     }
 
-    /// Updates the machines after a committed command for a node.
+    /// Updates the statistics and the simulated machines after a command was committed.
     pub fn react_to_commit(&mut self, command: &Command) {
         if let Command::ConcludeConfigs { .. } = command {
             self.count("configurations applied");
@@ -358,6 +413,7 @@ impl World {
         match change {
             NodeChange::Readmit { .. } => {
                 self.count("let in again");
+                // The group may have removed plugins while the node was out of the cluster.
                 if !is_pod(node)
                     && let Some(node) = self.nodes.get_mut(node)
                 {
@@ -379,7 +435,8 @@ impl World {
         }
     }
 
-    /// What a person does now and then after the faults, so that every operation can end.
+    /// Removes the obstacles that need a person. The run calls this repeatedly once its faults have
+    /// stopped, so that every operation can end.
     pub fn act_as_operator(&mut self) {
         let leader = self.leader;
         self.release_holds(leader);

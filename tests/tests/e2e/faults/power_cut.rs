@@ -5,6 +5,9 @@
 //! members' process and copies the image. The copy has what reached the disk, but nothing that was
 //! still on the way. The next members start from the copy.
 //!
+//! Each write raises the *start counter* (`boot`) of a node, so a lost write shows as a counter
+//! that has fallen.
+//!
 //! `KCTL_TEST_CUTS` sets the number of cuts (default 20). A build with debug assertions also tests
 //! a store that does not wait for its disk, to prove that the cuts find lost writes.
 
@@ -229,6 +232,7 @@ fn run_power_cuts(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, String>
                 "{node} was acknowledged at {boot} and is at {now:?} after cut {cut}"
             ));
         }
+        // The last round only checks the result of the last cut.
         if cut == cuts {
             members.kill();
             break;
@@ -261,7 +265,8 @@ fn disk_or_skip() -> Option<Disk> {
 fn acknowledged_writes_survive_power_cuts_of_all_members() {
     let Some(disk) = disk_or_skip() else { return };
     let cuts = env_number("KCTL_TEST_CUTS", 20);
-    let counters = run_power_cuts(&disk, cuts, "").unwrap();
+    let no_mutant = "";
+    let counters = run_power_cuts(&disk, cuts, no_mutant).unwrap();
     println!("{cuts} cuts, {counters} counters acknowledged before the last one, none lost");
 }
 

@@ -11,7 +11,11 @@
 //!
 //! A removal passes its *detach barrier* when the plugin has no entity left, and its *unload
 //! barrier* when no worker runs the plugin. A *grant* is the position in the log at which a node
-//! was told to act, so grants show what happened first. A *pod* is an ephemeral node.
+//! was told to act, so grants show what happened first. The *generation* of a spec and a node's
+//! `since` (when it was accepted) are log positions too.
+//!
+//! An *entity* is a plugin configuration in Kong, the *purge* is the step of a removal that deletes
+//! files, and a *pod* is an ephemeral node.
 
 use kctl_control_plane::state::operation::{Operation, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::name::{NodeId, PluginName};
@@ -171,7 +175,8 @@ impl Checker {
 fn must_keep_removal_order(node: &NodeId, generation: u64, snapshot: &Snapshot<'_>) -> bool {
     // While its name still belongs to a former pod, a new pod keeps the spec that it booted with.
     let is_waiting_pod = is_pod(node) && snapshot.machines[node].is_unaccepted;
-    snapshot.is_member(node, generation) && !is_waiting_pod
+    let follows_cluster = snapshot.is_member(node, generation);
+    follows_cluster && !is_waiting_pod
 }
 
 /// Checks that a reload kept the unmanaged plugin, and loaded only requested or verified releases.

@@ -82,7 +82,7 @@ pub trait MemberReads: Send + Sync {
 
     fn audit(&self, request: &AuditRequest) -> AuditResponse;
 
-    /// Reads the artifact of a release for a caller. Without one, it fails.
+    /// Reads the artifact of a release for `caller`. Fails if `caller` is `None`.
     async fn artifact(
         &self,
         digest: Digest,
@@ -104,7 +104,7 @@ pub struct HttpState {
     pub counters: Counters,
     /// Absent: requests need no credentials.
     pub authorizer: Option<Authorizer>,
-    /// Seals the cookies of the dashboard. Absent: there are no sessions.
+    /// Encrypts the cookies of the dashboard. Absent: there are no sessions.
     pub vault: Option<Vault>,
     /// Host names (without port) that requests may use; `None` accepts all. See [`hosts_for`].
     pub allowed_hosts: Option<Vec<String>>,

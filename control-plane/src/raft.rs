@@ -7,7 +7,11 @@
 //!   (`network`, `append`, `service`, `wire`) and applied (`machine`).
 //! - A read first waits for all acknowledged writes: `read` on the leader, `catch_up` anywhere.
 //! - `leadership` publishes who leads, and `failover` replaces a leader whose process has ended.
-//! - `roster` and `introduction` keep out a member that has lost its store.
+//! - The `roster` records which store on disk each member has, and members exchange it in their
+//!   `introduction`. That keeps out a member that has lost its store, and with it its votes.
+//!
+//! A *member* is one replica of the control plane. The *founders* are those that a new cluster
+//! starts with.
 
 mod append;
 mod batch;
@@ -156,8 +160,8 @@ pub struct Consensus {
     catch_up: CatchUp,
     roster: Arc<Roster>,
     leadership: watch::Receiver<Leadership>,
-    /// Index of the last entry that the log had when this member started.
-    stored_index: u64,
+    /// Where the log on disk ended when this member started.
+    last_index_at_start: u64,
     /// Cancelled when this member shuts down.
     shutdown: CancellationToken,
 }
@@ -190,12 +194,12 @@ impl Consensus {
         let state_disk = disks.open(&state_dir)?;
         claim_store(&*state_disk, &state_dir, config.id)?;
 
-        // The snapshot comes first: it may have a higher level, with which the log only looks
-        // damaged.
+        // Open the snapshot first. If a newer kctl has written the store, the snapshot fails with
+        // `FEATURE_LEVEL`, while the log would only look damaged.
         let machine = StateMachine::open(&state_dir, state_disk.clone())?;
         let log = LogStore::open(&log_dir, log_disk)?;
         log.check_vote_covers(&log_dir, machine.last_applied())?;
-        let stored_index = log.last_index();
+        let last_index_at_start = log.last_index();
 
         // Start openraft. Incoming messages wait until the roster lets this member take part.
         let raft_config = config.to_openraft()?;
@@ -235,8 +239,9 @@ impl Consensus {
             raft: raft.clone(),
             network: network.clone(),
         };
-        // A lone founder, or a member that founds nothing, takes part at once. One of several
-        // founders must first ask the others, in the background, because they have to reach it too.
+        // Without other founders, this member takes part in Raft at once. Otherwise it must first
+        // exchange rosters with them. `introduction.run` does that in the background, because they
+        // cannot reach this member before this function returns.
         if founders.len() <= 1 {
             introduction.take_part(&founders).await?;
         }
@@ -280,7 +285,7 @@ impl Consensus {
             catch_up,
             roster,
             leadership,
-            stored_index,
+            last_index_at_start,
             shutdown,
         };
         Ok((consensus, service))
@@ -302,9 +307,10 @@ impl Consensus {
     /// ones only after a leader has confirmed them, or drops them if the leader has others.
     pub fn is_replaying(&self) -> bool {
         let applied = self.applied_index();
-        if applied >= self.stored_index {
+        if applied >= self.last_index_at_start {
             return false;
         }
+        // If a leader has dropped those entries, the replay ends at the log's present end.
         let last_log_index = self.raft.metrics().borrow_watched().last_log_index;
         last_log_index.is_none_or(|last| applied < last)
     }
@@ -363,6 +369,7 @@ impl Consensus {
             let matched = replication
                 .and_then(|by_member| *by_member.get(id)?)
                 .map(|log_id| log_id.index);
+            // Only the leader has an entry. It holds no time if the member has never answered.
             let last_answer = heartbeats.and_then(|by_member| by_member.get(id));
             let reachable = last_answer.map(|time| {
                 time.as_ref()

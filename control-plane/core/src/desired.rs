@@ -10,7 +10,8 @@
 //! alone.
 //!
 //! A spec may also have a task on Kong's plugin configurations (*entities*). Usually only one node
-//! of a group, the *applier*, gets such a task.
+//! of a group, the *applier*, gets such a task. A removal deletes the entities in its *detach*
+//! step, and an *attach* step re-creates them.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -34,6 +35,7 @@ use crate::state::{find_conflict, leftovers};
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     let mut spec = NodeSpec::empty(node.clone(), state.epoch, state.generation);
+    // A node that was approved to move here may leave its former cluster, which has this epoch.
     spec.supersedes = state.approved.get(node).copied();
     let Some(record) = state.nodes.get(node) else {
         return spec;
@@ -61,6 +63,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
 
     spec.configs = config_task(state, group, node);
     if spec.configs.is_some() {
+        // The operations of these plugins wait for the result of the task.
         spec.finishing.clone_from(&group.configs.finishing);
     }
     spec.secrets.clone_from(&group.configs.secrets);
@@ -74,7 +77,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     for (name, plugin) in &group.plugins {
         add_plugin(state, node, record, name, plugin, &mut spec);
     }
-    hold_back_conflicts(state, group, &mut spec);
+    postpone_conflicting_releases(state, group, &mut spec);
 
     // Signatures follow the staged releases, so the plugins must be complete by now.
     spec.signed = signature_policy(state, group, &spec);
@@ -161,7 +164,7 @@ fn add_plugin(
     };
 
     if let Some(operation) = operation {
-        if is_watched(operation, node, plugin_spec.grant) {
+        if is_checked_on_traffic(operation, node, plugin_spec.grant) {
             spec.watch
                 .insert(name.clone(), operation.policy.probes.clone());
         }
@@ -194,10 +197,12 @@ fn plugin_spec(
     plugin: &Plugin,
     operation: Option<&Operation>,
 ) -> Option<PluginSpec> {
+    // An agent that has replaced another installation takes over the plugins from before its time.
+    let replaces_former_agent = record.succeeds;
+    let is_plugin_older_than_agent = plugin.grant < record.since;
     let mut spec = PluginSpec {
         grant: record.latest_grant(plugin.grant),
-        // An agent that has replaced another installation takes over the plugins of that one.
-        adopt: record.succeeds && plugin.grant < record.since,
+        adopt: replaces_former_agent && is_plugin_older_than_agent,
         ..PluginSpec::default()
     };
 
@@ -253,7 +258,8 @@ fn apply_step(
     previous: Option<&ReleaseRef>,
 ) {
     spec.operation = operation.id.clone();
-    // These hold only while the preflight is the node's latest step.
+    // Clear the options of a preflight (the test of a release before Kong gets it). They apply only
+    // while that is the node's latest step.
     spec.preflight = None;
     spec.boot = false;
     spec.force_config = false;
@@ -318,14 +324,16 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
 /// starts over, so earlier dispatches do not count.
 fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
     let entry = step.nodes.get(node)?;
-    // `None` is less than any `Some`, so an entry that was never dispatched counts as earlier too.
-    let is_before_join = entry.dispatched_at < Some(record.joined_at);
+    let grant = entry.grant?;
+    let is_before_join = entry.dispatched_at? < record.joined_at;
     // An ephemeral node may return before the clock has moved, so compare log positions too.
-    let is_before_arrival = entry.grant <= record.arrival_grant();
+    let is_before_arrival = record
+        .arrival_grant()
+        .is_some_and(|arrival| grant <= arrival);
     if is_before_join || is_before_arrival {
         return None;
     }
-    entry.grant
+    Some(grant)
 }
 
 /// Keeps the former release enabled where the new one would conflict with another plugin.
@@ -333,8 +341,8 @@ fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
 /// The operations of a batch reach a node one after another. A release that shares a module with
 /// another plugin is enabled only while that plugin's release has the same module, so that Kong can
 /// load every spec.
-fn hold_back_conflicts(state: &ClusterState, group: &Group, spec: &mut NodeSpec) {
-    // Holding one release back may put another one in conflict, so repeat until none is left.
+fn postpone_conflicting_releases(state: &ClusterState, group: &Group, spec: &mut NodeSpec) {
+    // Postponing one release may put another one in conflict, so repeat until none is left.
     while let Some((name, plugin)) = group
         .plugins
         .iter()
@@ -396,7 +404,7 @@ fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
 }
 
 /// Whether `grant` lets the node enable a release that the operation watches on traffic.
-fn is_watched(operation: &Operation, node: &NodeId, grant: Grant) -> bool {
+fn is_checked_on_traffic(operation: &Operation, node: &NodeId, grant: Grant) -> bool {
     operation.policy.is_watched()
         && operation
             .steps_of(StepKind::Enable)
@@ -422,13 +430,15 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
         return None;
     }
 
+    // Once Kong has the revision, the task is only to compare, and with `heal` to undo the changes
+    // of others. `applied` then holds the configurations that Kong has refused.
+    let counts_as_applied = revision.applied.is_some()
+        || (group.hold.is_some() && Mutant::HeldCountsAsApplied.is_planted());
     Some(ConfigTask {
         grant: *grant,
         revision: revision.number,
         set: revision.set,
-        // Once Kong has the revision, the task is to compare, and with `heal` to undo drift.
-        write: revision.applied.is_none()
-            && !(group.hold.is_some() && Mutant::HeldCountsAsApplied.is_planted()),
+        write: !counts_as_applied,
         heal: group.configs.heal || group.configs.in_files,
         except: suspended_plugins(state, group),
         refused: revision.applied.clone().unwrap_or_default(),

@@ -3,6 +3,9 @@
 //! The first byte tells TLS from plain text, which a cluster without encryption also accepts. The
 //! handshake checks only that a client owns its key. An invalid certificate fails the request
 //! instead of the handshake, so that the client gets a proper error.
+//!
+//! The [`ConnectionLimiter`] caps the connections that have not authenticated. To make room for a
+//! new one, it may *evict* (close) another.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -208,7 +211,7 @@ async fn run_handshake(
     }
 
     // Put the first byte back, because it belongs to the handshake or to the request.
-    let connection = io.peer.connection.clone();
+    let permit = io.peer.connection.clone();
     let io: Io = Box::new(AcceptedConnection {
         first_byte: Some(first_byte),
         ..io
@@ -219,13 +222,15 @@ async fn run_handshake(
         keys.accept(io, alpn).await?
     };
     if matches!(certificate, Some(CertificateStatus::Valid(_))) {
-        connection.mark_authenticated();
+        permit.mark_authenticated();
     }
+
+    // Wrap the stream again, to attach the client's certificate.
     Ok(AcceptedConnection {
         first_byte: None,
         io,
         peer: ConnectionPeer {
-            connection,
+            connection: permit,
             certificate,
         },
     })
@@ -234,7 +239,7 @@ async fn run_handshake(
 /// A connection: the raw socket, or the TLS stream on top of it. Reads and writes fail once the
 /// [`ConnectionLimiter`] has evicted it.
 pub struct AcceptedConnection {
-    /// The first byte, if it was read already.
+    /// The byte that was read to detect TLS. The next read returns it again.
     first_byte: Option<u8>,
     io: Io,
     pub peer: ConnectionPeer,

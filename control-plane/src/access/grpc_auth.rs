@@ -1,7 +1,8 @@
 //! The middleware in front of every gRPC service.
 //!
 //! It authorizes each request, then forwards it to the leader or runs the local handler. A streamed
-//! response ends early if the caller's token is revoked.
+//! response ends early if the caller's token is revoked. A [`Permit`] counts the request against
+//! its caller's limit of concurrent requests, until the response has ended.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -77,7 +78,12 @@ where
         };
         let peer = request.extensions().get::<ConnectionPeer>();
         let headers = request.headers();
-        let (caller, permit) = match self.authorizer.admit(rule, peer, headers, None).await {
+        let fallback_token = None;
+        let (caller, permit) = match self
+            .authorizer
+            .admit(rule, peer, headers, fallback_token)
+            .await
+        {
             Ok(admitted) => admitted,
             Err(fault) => return Ok(fault.to_status(None).into_http()),
         };

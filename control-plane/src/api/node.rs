@@ -41,7 +41,8 @@ impl Api {
             .map(|node| request::parse_node(node))
             .collect::<Result<_, _>>()?;
         let has_named_nodes = !named.is_empty();
-        if has_named_nodes == request.all_nodes {
+        let has_both_or_neither = has_named_nodes == request.all_nodes;
+        if has_both_or_neither {
             return Err(Fault::new(
                 Code::TARGET_REQUIRED,
                 "name nodes or use --all-nodes, not both",

@@ -20,8 +20,8 @@ use super::network::Network;
 use super::roster::{StoreIds, UNNAMED};
 use super::types::{MemberAddress, TypeConfig};
 
-/// How long a new founder waits for all others before a majority is enough. Only the slowest
-/// founder may know its former store.
+/// How long a new founder waits for all others before a majority is enough. If this member
+/// has lost a store, the slowest founder may be the only one that knows of it.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(3);
 /// Pause between a new founder's attempts.
 const RETRY: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ impl Introduction {
             tokio::select! {
                 biased;
                 _ = roster.wait_until_ended() => return,
-                founded = self.found_cluster(&founders) => {
+                founded = self.establish_cluster(&founders) => {
                     if let Err(fault) = founded {
                         return roster.end(fault);
                     }
@@ -81,12 +81,13 @@ impl Introduction {
     ///
     /// # Errors
     /// `MEMBER_ID_REUSED`, and those of [`Self::take_part`].
-    async fn found_cluster(&self, founders: &Members) -> Result<(), Fault> {
+    async fn establish_cluster(&self, founders: &Members) -> Result<(), Fault> {
         // The first exchange does not name this store yet, so that no member records a store that
         // another one rejects. The second one has a majority record it.
         self.ask_majority(founders, WAIT_FOR_ALL).await?;
         self.network.roster.add_own_store()?;
-        self.ask_majority(founders, Duration::ZERO).await?;
+        let no_wait_for_all = Duration::ZERO;
+        self.ask_majority(founders, no_wait_for_all).await?;
         self.take_part(founders).await
     }
 
@@ -145,6 +146,7 @@ impl Introduction {
     async fn spread_roster(&self) {
         // The roster only grows, so its length tells whether a member has the newest one.
         let mut sent_lengths = BTreeMap::new();
+        // Of these updates, only the list of members matters here.
         let mut updates = self.network.machine.watch_agent_updates();
         loop {
             let members = updates.borrow_and_update().members.clone();

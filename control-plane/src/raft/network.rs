@@ -1,5 +1,8 @@
 //! Sends Raft's messages to other members. Each is a [`super::wire`] type, encoded into the payload
 //! of a gRPC envelope. The envelope also names the sender's cluster and the stores of both members.
+//!
+//! A *store* is a member's data on disk, which has a random id. The *roster* maps each member to
+//! that id, so that a member which has lost its data is noticed.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,15 +1,20 @@
 //! Writes the audit log: a hash chain with one record for each change of the state.
 //!
-//! `apply` *drafts* a command's records before it runs the handler, and appends them if the command
-//! is accepted. So there is no change without a record, and no record without a change. The
-//! exception is *churn*: ephemeral nodes come and go without records, which would push out those of
-//! people.
+//! For each command of the Raft log, the state machine (`apply`) calls [`draft_records`], executes
+//! the command, and passes the drafts to [`Audit::append`] if the command was accepted. So each
+//! change has a record, and a rejected or repeated command has none.
+//!
+//! The exception is *churn*: the commands that are caused only by ephemeral nodes, such as
+//! containers, joining and leaving. They get no records, because there can be so many that they
+//! would displace the records of what people did.
 //!
 //! The state keeps the newest [`KEPT`] records and the head of the chain, so they survive restarts,
 //! snapshots and backups. To keep older records, archive them: `kctl audit -o jsonl` writes them,
 //! and `kctl audit verify --file` proves that an archive is unbroken.
 //!
-//! Every member computes the chain itself. So a text here may change only with a new feature level.
+//! Every member of the control plane computes the hashes itself, so all must write the same texts.
+//! A text here may therefore change only with a new *feature level*, the version of behaviour that
+//! all members have agreed on.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +40,9 @@ pub const CONTROL_PLANE: &str = "control-plane";
 pub(super) struct AuditDraft {
     /// Replaces the command's author, if set.
     pub who: Option<String>,
+    /// The kind of change, such as `node.register`.
     pub verb: &'static str,
+    /// The group, plugin, node, member or operation that changes. Unused parts are empty strings.
     pub subject: Subject,
     pub reason: String,
     pub request_id: String,
@@ -60,7 +67,7 @@ impl AuditDraft {
     }
 }
 
-/// Texts shorter than this are not worth sharing.
+/// Records with an equal `detail` share one allocation if it has at least this many bytes.
 const MIN_INTERNED_LENGTH: usize = 256;
 
 impl Audit {
@@ -77,7 +84,8 @@ impl Audit {
         existing.map_or(detail, |record| record.detail.clone())
     }
 
-    /// Makes decoded records share one copy of each text.
+    /// Restores the sharing of [`Self::intern_detail`] after deserialization, which gives each
+    /// record its own copy.
     pub(super) fn share(&mut self) {
         let mut texts = BTreeSet::new();
         for record in self
@@ -136,8 +144,9 @@ pub(super) fn join_with_commas<T: ToString>(items: impl IntoIterator<Item = T>) 
         .join(", ")
 }
 
-/// The records of a command, if it is accepted: one for each change, so one for each operation of a
-/// batch.
+/// Drafts the records that `command` gets if it is accepted. `state` is the state before the
+/// command. A batch gets one record for each operation that it starts, any other command at most
+/// one.
 pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
     let Command::StartBatch { operations } = command else {
         return draft_record(state, command).into_iter().collect();
@@ -148,13 +157,13 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
     new_operations.map(describe_start).collect()
 }
 
-/// Whether a command changes nothing outside of `group`. Releases belong to no group, and count
-/// only once they are installed.
+/// Whether a command changes nothing outside of `group`. Authorization asks this for a caller who
+/// is limited to one group. The subjects of the command's audit records say what it changes.
 pub fn is_within(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
+    // An uploaded release affects no group until another command installs it.
     if matches!(command, Command::RegisterRelease { .. }) {
         return true;
     }
-    // The subjects of a command's audit records say what it changes.
     draft_records(state, command)
         .iter()
         .all(|draft| is_subject_in_group(state, &draft.subject, group))
@@ -206,15 +215,19 @@ fn has_arrived_during(state: &ClusterState, operation: &OperationId, node: &Node
 fn is_churn(state: &ClusterState, command: &Command) -> bool {
     match command {
         Command::ChangeEphemeral { .. } => true,
+        // The node registers, is chosen to write Kong's plugin configurations (as the *applier*),
+        // or has caught up with a removal that it missed.
         Command::RegisterNode { node, .. }
         | Command::AssignApplier { node, .. }
         | Command::AssignConfigApplier { node, .. }
         | Command::ForgetLeftover { node, .. } => state.is_ephemeral(node),
+        // An operation tells only newly arrived nodes to act.
         Command::Dispatch {
             operation, nodes, ..
         } => nodes
             .iter()
             .all(|node| has_arrived_during(state, operation, node)),
+        // Only newly arrived nodes have finished a step. A failure always gets a record.
         Command::Settle {
             operation,
             verdicts,
@@ -222,11 +235,12 @@ fn is_churn(state: &ClusterState, command: &Command) -> bool {
         } => verdicts.iter().all(|(node, verdict)| {
             *verdict == Verdict::Verified && has_arrived_during(state, operation, node)
         }),
-        // Each new node writes the configurations into its declarative file, which counts as
-        // healing.
+        // A node reports `RecordHealed` when it has restored plugin configurations. If the group
+        // keeps these in a file on each node, every new node does that once.
         Command::RecordHealed { group, node, .. } => {
             state.is_ephemeral(node) && state.has_configs_in_files(group)
         }
+        // An ephemeral node uses its join token.
         Command::ChangeAccess { change, .. } => {
             matches!(**change, AccessChange::RedeemEphemeral { .. })
         }
@@ -290,6 +304,7 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
     }
 }
 
+/// Drafts the record for the start of an operation.
 fn describe_start(operation: &Operation) -> AuditDraft {
     let confirmation = if operation.policy.configs_gone {
         "; --configs-gone: confirmed by the caller, not checked"
@@ -304,6 +319,7 @@ fn describe_start(operation: &Operation) -> AuditDraft {
             ..operation_subject(&operation.id)
         },
         reason: operation.reason.clone(),
+        // The id of a batch is the request id of the command that started all its operations.
         request_id: operation
             .batch
             .clone()
@@ -313,7 +329,8 @@ fn describe_start(operation: &Operation) -> AuditDraft {
     }
 }
 
-/// Words the record of a command, exactly as all members of feature level `level` do.
+/// Drafts the record of a command with the texts of feature level `level`. [`Command`] documents
+/// what each command does.
 fn describe_command(command: &Command, level: Level) -> AuditDraft {
     match command {
         Command::RegisterNode {
@@ -338,7 +355,7 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             format!("{} {}", release.version, release.digest),
         ),
         Command::StartOperation { operation } => describe_start(operation),
-        // A batch has one record for each operation, an ephemeral node none: see `draft_records`.
+        // Never reached: `draft_records` handles a batch itself, and `ChangeEphemeral` is churn.
         Command::StartBatch { .. } | Command::ChangeEphemeral { .. } => AuditDraft::default(),
         Command::Dispatch {
             operation,
@@ -427,18 +444,16 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             group,
             plugin,
             version,
-        } => AuditDraft::new(
-            if version.is_some() {
-                "plugin.pin"
-            } else {
-                "plugin.unpin"
-            },
-            Subject {
+        } => {
+            let subject = Subject {
                 plugin: plugin.to_string(),
                 ..group_subject(group)
-            },
-            version.clone().unwrap_or_default(),
-        ),
+            };
+            match version {
+                Some(version) => AuditDraft::new("plugin.pin", subject, version.clone()),
+                None => AuditDraft::new("plugin.unpin", subject, String::new()),
+            }
+        }
         Command::MintSealingKey { .. } => {
             AuditDraft::new("cluster.sealing-key", Subject::default(), String::new())
         }
@@ -547,9 +562,11 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             revision,
             outcome,
         } => {
-            let failure = outcome.undo_failure.as_ref().or(outcome.harm.as_ref());
-            let result =
-                failure.map_or(outcome.checked.clone(), |failure| failure.code.to_string());
+            // Name the worst result: a failed undo, else harm to clients, else the passed checks.
+            let result = match outcome.undo_failure.as_ref().or(outcome.harm.as_ref()) {
+                Some(failure) => failure.code.to_string(),
+                None => outcome.checked.clone(),
+            };
             AuditDraft::new(
                 "config.watched",
                 group_subject(group),

@@ -53,13 +53,13 @@ pub(super) fn start(
     let mut next_state = state.clone();
     let mut events = Vec::new();
     let mut rejections = Vec::new();
-    let companions: Vec<_> = operations
+    let reloaded_together: Vec<_> = operations
         .iter()
-        .map(|operation| find_companions(state, operation, &operations))
+        .map(|operation| find_plugins_with_same_waves(state, operation, &operations))
         .collect();
-    for (operation, companions) in operations.into_iter().zip(companions) {
+    for (operation, plugins_in_reload) in operations.into_iter().zip(reloaded_together) {
         let plugin = operation.plugin.clone();
-        match lifecycle::start(&mut next_state, at, operation, &companions) {
+        match lifecycle::start(&mut next_state, at, operation, &plugins_in_reload) {
             Ok(started) => events.extend(started),
             Err(rejection) => rejections.push((plugin, rejection)),
         }
@@ -72,11 +72,12 @@ pub(super) fn start(
 
 /// Finds the plugins of the batch that have the same waves as `operation`. Each node loads them in
 /// one reload, so only they can change a shared Lua module together.
-fn find_companions(
+fn find_plugins_with_same_waves(
     state: &ClusterState,
     operation: &Operation,
     batch: &[Operation],
 ) -> Vec<PluginName> {
+    // Members below feature level 4 do not allow such a change, and all members must decide alike.
     if state.feature_level < Level::FOUR {
         return Vec::new();
     }
@@ -165,7 +166,8 @@ fn is_at_last_step(operation: &Operation) -> bool {
     operation.phase == Phase::Progressing && operation.cursor + 1 == operation.steps.len()
 }
 
-/// Whether the operation has passed its last barrier, or its nodes' verdicts would let it.
+/// Whether the operation has ended its last step, or could end it: all its nodes have a result, and
+/// no failure calls for a pause or a rollback.
 fn is_ready_to_end(operation: &Operation) -> bool {
     let Some(step) = operation.current_step() else {
         return true;

@@ -75,7 +75,7 @@ fn find_module_inside<'a>(release: &'a Release, plugin: &PluginName) -> Option<&
 }
 
 /// Checks that plugins of a group bring no conflicting modules. The installed releases of the
-/// plugins in `replaced` do not count.
+/// plugins in `replaced` do not count, because the same reload replaces them.
 ///
 /// # Errors
 /// `MODULE_CONFLICT`.
@@ -224,12 +224,8 @@ fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature
     }
     let mut accepted_keys = state.groups.values().flat_map(|group| &group.signers);
     accepted_keys.any(|key| {
-        is_signed_by(release, key, vec![new_signature])
-            && !is_signed_by(
-                release,
-                key,
-                stored_signatures.iter().map(String::as_str).collect(),
-            )
+        let stored = stored_signatures.iter().map(String::as_str).collect();
+        is_signed_by(release, key, vec![new_signature]) && !is_signed_by(release, key, stored)
     })
 }
 

@@ -29,20 +29,21 @@ pub(super) fn add_joining_node(
     node: &NodeId,
 ) {
     // An ephemeral node that the operation names may have gone and returned.
+    let has_ephemeral_nodes = operation.churn.is_some();
     let is_target = operation.target == Target::AllNodes
-        || (operation.churn.is_some() && operation.target.includes(node));
+        || (has_ephemeral_nodes && operation.target.includes(node));
     if !is_target || operation.interventions.excused.contains_key(node) {
         return;
     }
 
     for &kind in steps_to_join(operation) {
-        // Check each kind by itself: a readmitted node may be in the purge step already, but run
-        // the plugin that its wave has dropped.
-        if operation
+        // Check each kind separately. A returning node may still be listed in `Purge`, which
+        // deletes the files, but need `Disable` again because it runs the plugin.
+        let is_listed_already = operation
             .steps
             .iter()
-            .any(|step| is_open(step, kind) && step.nodes.contains_key(node))
-        {
+            .any(|step| is_open(step, kind) && step.nodes.contains_key(node));
+        if is_listed_already {
             continue;
         }
         let Some(last) = operation.steps.iter().rposition(|step| is_open(step, kind)) else {
@@ -93,7 +94,7 @@ pub(super) fn reorder_node(
 }
 
 /// Moves `node` among the waves of `kind`, so that every node that `goes_early` precedes the
-/// others. A node that is already dispatched stays where it is.
+/// others. A node that is already dispatched (told to act) stays where it is.
 fn move_between_waves(
     steps: &mut Vec<Step>,
     kind: StepKind,
@@ -111,7 +112,8 @@ fn move_between_waves(
         // Give the node a wave of its own before the first late node. It cannot overtake a wave
         // that has begun.
         let first_late_wave = steps.iter().position(|step| {
-            is_open(step, kind) && step.started_at.is_none() && !step.nodes.keys().all(&goes_early)
+            let has_late_node = !step.nodes.keys().all(&goes_early);
+            is_open(step, kind) && step.started_at.is_none() && has_late_node
         });
         if let Some(index) = first_late_wave
             && index <= node_wave

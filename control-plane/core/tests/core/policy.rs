@@ -7,7 +7,11 @@
 //! them, and the removal ends as `Compensated`.
 //!
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
-//! pass, and `finish` ends the faults of the agents and runs the operation to its end.
+//! pass, and `finish` ends the faults of the agents and runs the operation to its end. The agent
+//! of a *frozen* node neither acts nor reports, and the Kong of a *broken* node loads no release.
+//!
+//! To *excuse* a node lets an operation go on without it. A removed plugin that such a node still
+//! has is a *leftover*.
 
 use std::collections::BTreeMap;
 
@@ -113,7 +117,8 @@ fn operations_end_after_chaos_with_random_interventions() {
         );
     }
 
-    // The test proves little unless all six verbs and all four final phases were frequent.
+    // The test proves little unless all six kinds of intervention and all four final phases were
+    // frequent.
     if seeds.len() > 1 {
         assert_eq!(accepted.len(), 6, "{accepted:?}");
         assert!(
@@ -602,6 +607,7 @@ fn operations_from_before_policies_and_interventions_can_be_read() {
 #[test]
 fn an_operation_can_be_aborted_after_the_most_interventions() {
     let mut world = start_install(8, 2, Policy::default());
+    // Each pause and each resume adds a note to the operation, until it has no room for more.
     for _ in 0..MAX_NOTES / 2 {
         world.pause().unwrap();
         world.resume().unwrap();

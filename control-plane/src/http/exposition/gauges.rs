@@ -339,7 +339,7 @@ fn count_other_releases<'a>(view: &'a StatusView, enabled: &mut Metric<'a, 3>) {
         .map(|plugin| ((&plugin.group, &plugin.name), &plugin.digest))
         .collect();
 
-    // A plugin's view leaves out the same nodes.
+    // Skip departing nodes, as the count for the installed release (`nodes_enabled`) does.
     for node in view.nodes.iter().filter(|node| !is_departing(node)) {
         for plugin in &node.plugins {
             let is_other_release = installed_digests

@@ -20,7 +20,7 @@ use crate::state::operation::{Accepted, Phase};
 
 /// For this long after a change, a node is compared with the time before it.
 pub const AFTER_CHANGE_MS: u64 = 600_000;
-/// Older answers say nothing about the present.
+/// Responses to clients that are older than this say nothing about the present.
 const MAX_ANSWER_AGE_MS: u64 = 30_000;
 /// A crash is shown for this long, unless Kong reloads.
 const MAX_CRASH_AGE_MS: u64 = 300_000;
@@ -77,6 +77,7 @@ pub(crate) fn find_last_revert(
         .filter(|revision| revision.undo_to.is_some())
         .and_then(|revision| revision.watch.as_ref()?.written_at)
         .map(|written_at| written_at.plus_ms(config_delay_ms));
+    // An operation that has finished without success was rolled back.
     let rolled_back_at = state
         .operations
         .values()
@@ -112,7 +113,7 @@ fn find_crashes(
     Some(Failure::new(Code::WORKERS_CRASH, message))
 }
 
-/// Finds clear rises of 5xx and of latency, at most one for each code.
+/// Finds rises of 5xx and of latency that a change has clearly caused, at most one for each code.
 fn find_rises(
     state: &ClusterState,
     group: &Group,
@@ -126,8 +127,8 @@ fn find_rises(
         .max(last_change)
         .max(now.minus_ms(MAX_ANSWER_AGE_MS));
 
-    // Compare the present with the time before each change. The baseline of the last one alone
-    // would already contain the harm of an earlier one.
+    // Compare the traffic since `from` with the traffic before each change, not only the last: the
+    // traffic before the last change may already show the harm of an earlier one.
     let mut rises: Vec<Failure> = Vec::new();
     for at in changes {
         let change = Change {

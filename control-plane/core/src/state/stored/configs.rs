@@ -1,7 +1,9 @@
 //! The revisions of the plugin configurations that kctl manages in a group.
 //!
 //! A revision is first *set* by a person, then *applied* once Kong has it, then *watched* on
-//! traffic. It holds no values: it names an artifact in which the whole set is sealed.
+//! traffic: the leader undoes it if it harms clients. It holds no values, but the digest of a
+//! *sealed* (encrypted) file with the whole set of configurations. A *grant* is the log position of
+//! the decision that gave a node its task.
 //!
 //! [`crate::state::configs`] has the rules that change this data.
 
@@ -38,8 +40,8 @@ pub struct Configs {
     /// each with the release that its configurations were last fitted to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub finishing: Finishing,
-    /// When a plugin that these revisions configure was last installed anew after a removal. The
-    /// plugin's history tells that only until its next removal, or until it is trimmed.
+    /// When a plugin that these revisions configure was last installed anew after a removal. It is
+    /// kept here because the plugin's history loses that time at the next removal or when trimmed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reinstalled: BTreeMap<String, Timestamp>,
 }
@@ -104,10 +106,11 @@ impl ConfigRevision {
 
     /// The harm for which the leader has to undo this revision, if it is the newest.
     pub fn undo_due(&self) -> Option<&Failure> {
-        self.outcome()
-            .filter(|outcome| outcome.undo_failure.is_none())?
-            .harm
-            .as_ref()
+        let outcome = self.outcome()?;
+        if outcome.undo_failure.is_some() {
+            return None;
+        }
+        outcome.harm.as_ref()
     }
 }
 

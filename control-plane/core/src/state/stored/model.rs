@@ -2,6 +2,10 @@
 //!
 //! It holds only decisions. Heartbeats and the agents' reports stay in the leader's memory. A
 //! [`Grant`] is the log position of a decision that lets a node act.
+//!
+//! An *entity* is a plugin configuration in Kong. A removal *saves* the entities that it deletes,
+//! so that an undo can re-create them. They are stored *sealed* (encrypted) in an *artifact*, a
+//! file outside of this state that is named by its digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +71,7 @@ pub struct ClusterState {
     pub gone: BTreeMap<NodeId, NodeTombstone>,
     #[serde(default)]
     pub access: Access,
-    /// The recorded level; see [`Self::level`].
+    /// The version of behaviour that all members support; see [`Self::level`].
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub feature_level: Level,
     /// Set once all members have the same key in a file. `sealing_key` is empty then.
@@ -103,8 +107,8 @@ pub struct NodeTombstone {
     /// The agent's installation that may not return without approval.
     pub nonce: String,
     pub at: Timestamp,
-    /// A person approved that installation again, from this start of its agent on. It has not
-    /// connected since.
+    /// Set if a person has approved the installation again, and it has not connected since. Holds
+    /// the lowest [`Node::boot`] with which it may return.
     #[serde(default)]
     pub let_in: Option<u64>,
 }
@@ -230,11 +234,11 @@ pub struct Node {
     pub hold: Option<Hold>,
     #[serde(default)]
     pub leaving: Option<Decommissioning>,
-    /// Under this grant, the agent tries again to reach the desired state, whatever failed before.
+    /// The grant of the latest request to retry. It lets the agent repeat changes that have failed.
     #[serde(default)]
     pub anew: Option<Grant>,
-    /// The log entry since which the node has its current installation. Earlier proofs do not count
-    /// for it.
+    /// The log entry since which the node has its current installation. What an agent verified
+    /// before that entry no longer counts.
     #[serde(default)]
     pub since: Grant,
     /// A person approved this installation in place of another one. Plugins placed by the former
@@ -512,10 +516,11 @@ impl ClusterState {
     /// have deleted any: then the configuration is in files on the nodes.
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
-        // If all ephemeral nodes have gone, nothing tells whether they had a datastore.
-        let have_all_gone = operation.churn.is_some() && nodes().next().is_none();
-        !operation.entities.is_empty()
-            && (have_all_gone || nodes().any(|(_, record)| !record.facts.datastore.is_empty()))
+        let has_datastore = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
+        // If all nodes were ephemeral and have gone, assume that they had a datastore.
+        let had_ephemeral_nodes = operation.churn.is_some();
+        let have_all_gone = had_ephemeral_nodes && nodes().next().is_none();
+        !operation.entities.is_empty() && (has_datastore || have_all_gone)
     }
 
     /// The running operation that holds `plugin` in `group`.

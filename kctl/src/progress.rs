@@ -49,7 +49,8 @@ pub async fn follow(
     timeout: Option<Duration>,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<OperationView> {
-    let operations = [(String::new(), id.to_owned())];
+    let no_label = String::new();
+    let operations = [(no_label, id.to_owned())];
     let mut views = follow_all(client, &operations, style, timeout, until).await?;
     views.pop().ok_or(CliError::Unfinished)
 }
@@ -117,8 +118,8 @@ pub async fn follow_all(
             note!("still in progress; watch it again: {}", watch_commands());
             Err(CliError::Unfinished)
         }
-        // With --local, the operation would stop with this process. The daemons handle the signal
-        // then.
+        // With --local, the operation runs inside this process and cannot continue without it. The
+        // embedded daemons handle Ctrl-C in that case.
         _ = tokio::signal::ctrl_c(), if !client.is_local => {
             eprintln!("\nno longer watching; {what_continues}: {}", watch_commands());
             Err(CliError::Interrupted)
@@ -141,12 +142,11 @@ async fn watch(
                 GetOperationRequest { id: id.to_owned() },
             )
             .await?;
-        // After a broken stream, watch again at the next leader.
         let mut last_view = None;
         loop {
             match tokio::time::timeout(TICK, stream.message()).await {
                 Ok(Ok(Some(mut view))) => {
-                    // Progress bars and JSON progress do not pass through `note!`.
+                    // `note!` adapts suggested commands by itself, but bars and JSON do not use it.
                     for wait in &mut view.waiting_on {
                         wait.message = adapt_suggestions(&wait.message);
                     }
@@ -163,6 +163,7 @@ async fn watch(
                     }
                     last_view = Some(view);
                 }
+                // The stream has ended or broken, so open a new one at the current leader.
                 Ok(Ok(None) | Err(_)) => break,
                 Err(_no_update) => {
                     // Plain lines mention a wait once it has lasted long enough.

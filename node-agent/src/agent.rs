@@ -10,6 +10,10 @@
 //! A list of plugins is *proven* once the agent has checked that the running Kong has loaded it. A
 //! *grant* is the leader's permission to change a plugin. A *link directory* has links to the files
 //! of one list of plugins. *Old workers* are those from before a reload that still finish requests.
+//!
+//! To *enact* a list of plugins is to reload the running Kong with it. To *arrange* it is to write
+//! it for the next start of a Kong that is down, and `Confirm` records that this start has
+//! happened. A *preflight* tests a list in a temporary Kong.
 
 mod drain;
 mod enact;
@@ -129,6 +133,8 @@ impl Agent {
                 self.accept(spec);
             }
 
+            // An observation costs Kong time, so reuse the last one after a quick fetch or
+            // preflight.
             let recent_observation = cached_observation
                 .take()
                 .filter(|cached| cached.taken_at.elapsed() < IDLE_INTERVAL);
@@ -153,10 +159,10 @@ impl Agent {
                 Some(Action::Fetch { .. } | Action::Preflight { .. })
             );
             let is_enact = matches!(action, Some(Action::Enact { .. }));
-            // Start the turn again if its decision needs a fresh observation. `Enact` needs none,
-            // because it observes Kong itself before it changes anything.
-            let needs_fresh_observation = !leaves_kong_untouched && !is_enact;
-            if is_observation_cached && needs_fresh_observation {
+            // A cached observation is good enough for an action that leaves Kong untouched, and for
+            // `Enact`, which observes Kong again itself. Otherwise, observe and decide again.
+            let tolerates_cached_observation = leaves_kong_untouched || is_enact;
+            if is_observation_cached && !tolerates_cached_observation {
                 continue;
             }
 
@@ -197,6 +203,7 @@ impl Agent {
         }
     }
 
+    /// Starts or stops the server processes of Go plugins as needed, then observes Kong.
     async fn maintain_servers_and_observe(&self) -> TimedObservation {
         self.gateway.maintain_servers().await;
         TimedObservation {
@@ -248,12 +255,14 @@ impl Agent {
     fn accept(&mut self, spec: NodeSpec) {
         match self.ledger.accept(spec) {
             Ok(true) => self.publish_accepted_spec(),
+            // The agent follows this spec already.
             Ok(false) => {}
             Err(fault) => tracing::warn!(%fault, "rejected the spec"),
         }
     }
 
-    /// Combines the observation of Kong with the ledger and the plugin files.
+    /// Combines the observation of Kong with the ledger and the plugin files. Also updates
+    /// `proof_cache`, and the count of repairs that limits the agent's own reloads.
     async fn observe_node(
         &self,
         proof_cache: &mut ProofCache,

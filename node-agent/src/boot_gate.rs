@@ -298,13 +298,13 @@ async fn install_plugins(
     let spec =
         choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
 
-    // The fallback's list of plugins counts only without a spec. Its files are used with a spec
-    // too, so that a release which it has needs no download.
-    let fallback = if spec.is_none() {
+    // The fallback decides which plugins Kong gets only if there is no spec.
+    let fallback_as_spec = if spec.is_none() {
         options.fallback.as_ref()
     } else {
         None
     };
+    // Its files are used with a spec too, so that a release which it has needs no download.
     if let Some(fallback) = &options.fallback {
         sources.insert(0, Box::new(fallback.clone()));
     }
@@ -317,7 +317,7 @@ async fn install_plugins(
     let packages = Packages::from_config(config)?;
     let signed = match &spec {
         Some(spec) => Some(&spec.signed),
-        None => fallback.map(|fallback| &fallback.signed),
+        None => fallback_as_spec.map(|fallback| &fallback.signed),
     };
     let files = Files {
         config,
@@ -354,7 +354,7 @@ async fn install_plugins(
         record.managed.extend(managed_names);
         // Without a spec, the agent completes `managed` when the first one arrives.
         record.takes_over = spec.is_none();
-        record.fallback = fallback.map(|fallback| fallback.releases.clone());
+        record.fallback = fallback_as_spec.map(|fallback| fallback.releases.clone());
     });
     let has_conf_changed = match kong.configure_next_start(&wanted).await {
         Ok(has_conf_changed) => has_conf_changed,
@@ -363,6 +363,7 @@ async fn install_plugins(
         }
         Err(failure) => return Err(failure.into()),
     };
+    // Record what kong.conf lists now, so that the agent expects these plugins after Kong's start.
     ledger.update("ledger.arranged", |record| match &spec {
         Some(spec) => plan::record_arranged(record, spec, &wanted, config.ephemeral),
         None => record.proven = wanted.clone(),
@@ -377,7 +378,7 @@ async fn install_plugins(
             has_conf_changed,
         ),
         is_incomplete: no_spec_reason.is_some() || !missing_releases.is_empty(),
-        is_fallback: fallback.is_some(),
+        is_fallback: fallback_as_spec.is_some(),
         untested,
         plugins: wanted,
     })
@@ -453,8 +454,8 @@ async fn link_and_test(
     };
 
     let outcome = match next_step {
-        // Set the servers of Go plugins up without starting them. Kong's query command starts them,
-        // so a command that needs no server gets none.
+        // Set up the server processes of Go plugins, but do not start them. Kong does that when it
+        // asks for the plugins, so a container that runs another command starts no server.
         NextStep::StartsKong => kong.set_up_servers(wanted).await.map(|()| None),
         NextStep::Exits => test_plugins(kong, wanted, &environment).await,
     };
@@ -514,7 +515,8 @@ fn choose_spec(
         ),
     );
     let falls_back = options.fallback.is_some() && no_spec_reason.is_outage();
-    if !options.may_start_incomplete() && !falls_back {
+    let may_start_without_spec = options.may_start_incomplete() || falls_back;
+    if !may_start_without_spec {
         return Err(fault.hint(format!(
             "{}; {}",
             no_spec_reason.hint(),
@@ -568,13 +570,15 @@ fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
     let is_linked = link_dir
         .as_ref()
         .is_some_and(|link_dir| packages.links_exactly(link_dir, &plan.wanted));
+    // While the agent moves its files to a new `lua_dir`, kong.conf may still name the former one.
     let is_linked_in_former_dir = match (&link_dir, &config.former_lua_dir) {
         (Some(link_dir), Some(former)) => {
             Packages::read_only(former).links_exactly(link_dir, &plan.wanted)
         }
         _ => false,
     };
-    if !plan.wanted.listed.is_empty() && !is_linked && !is_linked_in_former_dir {
+    let are_links_correct = plan.wanted.listed.is_empty() || is_linked || is_linked_in_former_dir;
+    if !are_links_correct {
         return Err(not_ready(
             "kong.conf refers to another generation directory",
         ));

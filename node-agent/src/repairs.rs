@@ -38,6 +38,7 @@ impl Repairs {
     pub fn record_action(&mut self, action: &Action, observed: &NodeObservation) {
         let is_repair = match action {
             Action::RollBack => true,
+            // A reload with the same plugins that the agent last verified in Kong.
             Action::Enact { wanted, .. } => wanted.listed == observed.proven.listed,
             _ => false,
         };
@@ -68,7 +69,9 @@ impl Repairs {
         }
 
         let fault = fault?;
-        if self.reloads < MAX_RELOADS || observed.kong.facts.state != KongState::Running {
+        let has_reloads_left = self.reloads < MAX_RELOADS;
+        let is_kong_running = observed.kong.facts.state == KongState::Running;
+        if has_reloads_left || !is_kong_running {
             return None;
         }
         let message = format!(

@@ -69,7 +69,7 @@ pub struct Identity {
     pub nonce: String,
     /// The number of this start of the agent.
     pub boot: u64,
-    /// Set for an ephemeral node.
+    /// For an ephemeral node: how long it may be silent before the cluster forgets it.
     pub forget_after: Option<Duration>,
     /// The agent runs under `run`, in Kong's container.
     pub is_supervised: bool,
@@ -128,7 +128,8 @@ pub struct Session {
     /// Why the control plane last rejected this agent.
     pub rejection: watch::Sender<Option<Fault>>,
     pub packages: Packages,
-    /// Answers questions about references; `None` in the boot gate.
+    /// Tells the leader what in Kong still uses a plugin. `None` in the boot gate, which opens a
+    /// session only to get its spec before Kong starts.
     pub references: Option<References>,
     /// Answers questions about plugin configurations; `None` in the boot gate.
     pub configs: Option<configs::Questions>,
@@ -179,7 +180,9 @@ impl Session {
                 SessionEnd::Failed(_) => search.record_failure(&url),
             }
 
-            if !search.is_redirected() || failures > MAX_IMMEDIATE_REDIRECTS {
+            let follows_redirect_at_once =
+                search.is_redirected() && failures <= MAX_IMMEDIATE_REDIRECTS;
+            if !follows_redirect_at_once {
                 let pause = random_backoff(failures);
                 tokio::select! {
                     () = shutdown.cancelled() => return,
@@ -278,7 +281,8 @@ impl Session {
     /// Converts the error of a stream that did not open. If the node has no certificate, the cause
     /// may be that the cluster is encrypted now.
     fn explain_failed_call(&self, fault: Fault) -> SessionEnd {
-        if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() {
+        let has_certificate = || self.certificates.keys().can_serve();
+        if fault.code == Code::UNREACHABLE && !has_certificate() {
             return SessionEnd::Failed(format!("{}: {CLOSED_WITHOUT_TLS_HINT}", Code::UNREACHABLE));
         }
         fault.into()

@@ -36,7 +36,9 @@ pub fn compose(
     };
 
     let Some(spec) = spec else { return status };
-    if spec.hold.is_some_and(|hold| hold.drain) && !observed.policy.drains {
+    let should_leave_load_balancer = spec.hold.is_some_and(|hold| hold.drain);
+    let has_drain_hooks = observed.policy.drains;
+    if should_leave_load_balancer && !has_drain_hooks {
         let message =
             "this node has no commands for draining: add [hooks] to its agent's configuration";
         status

@@ -3,6 +3,9 @@
 //!
 //! *Staging* puts a release into the agent's own directory. *Deploying* installs it from there into
 //! a shared LuaRocks tree. *Linking* makes a directory of links for Kong's Lua path.
+//!
+//! A *placement* is a release on the node together with its method. A *rock* is a LuaRocks package,
+//! and *foreign* means not installed by kctl.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -765,6 +768,7 @@ async fn files_placed_by_hand_are_compared_linked_and_never_changed() {
 async fn a_slot_from_a_kctl_without_install_methods_counts_as_method_store() {
     let node = Node::new();
     let package = package("hello", "1.0.0");
+    // A slot is the agent's directory for one placement. This one has no record of its method.
     let slot = node
         .path("lua/store/hello")
         .join(package.digest().hex())
@@ -778,7 +782,7 @@ async fn a_slot_from_a_kctl_without_install_methods_counts_as_method_store() {
 }
 
 /// Adds the module `resty.foo`, which lies outside the plugin's own directory.
-fn with_extra(package: Package, content: &str) -> Package {
+fn with_extra_module(package: Package, content: &str) -> Package {
     let version = package.version.clone();
     let extras = vec![("resty/foo.lua".to_owned(), content.as_bytes().to_vec())];
     let mut package = package.with_extras(extras).unwrap();
@@ -791,7 +795,7 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
     let node = Node::new();
     let root = node.path("tree");
     let by_hand = node.path("by-hand");
-    let package = with_extra(package("hello", "1.0.0"), "return 1");
+    let package = with_extra_module(package("hello", "1.0.0"), "return 1");
     for (path, bytes) in package.installed_files() {
         write_file(&by_hand.join(path), bytes);
     }
@@ -857,9 +861,9 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
 async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
     let node = Node::new();
     let store = Method::Store;
-    let one = with_extra(package("one", "1.0.0"), "return 1");
-    let two = with_extra(package("two", "1.0.0"), "return 1");
-    let three = with_extra(package("three", "1.0.0"), "return 3");
+    let one = with_extra_module(package("one", "1.0.0"), "return 1");
+    let two = with_extra_module(package("two", "1.0.0"), "return 1");
+    let three = with_extra_module(package("three", "1.0.0"), "return 3");
     for package in [&one, &two, &three] {
         node.stage(package, &store).await.unwrap();
     }
@@ -898,7 +902,7 @@ async fn a_link_dir_can_hide_a_plugin() {
     let node = Node::new();
     let root = node.path("tree");
     let method = shared_tree(&root);
-    let package = with_extra(package("hello", "1.0.0"), "return 1");
+    let package = with_extra_module(package("hello", "1.0.0"), "return 1");
     node.stage(&package, &method).await.unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
     let placement = release(&package, &method).placement();

@@ -1,4 +1,7 @@
 //! `kctl auth …`: logs people and scripts in and out, and manages their tokens.
+//!
+//! A *context* is a named entry in kctl's configuration file: the URLs of a cluster's members, its
+//! certificate authorities, and the user's token.
 
 pub mod token;
 
@@ -68,7 +71,7 @@ fn read_token(token: Option<String>) -> Outcome<String> {
 pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let name = context::choose_name(global)?;
     let stored_context = context::load_file()?.contexts.remove(&name);
-    let names_cluster = args.url.is_some() || !global.server.is_empty();
+    let has_explicit_url = args.url.is_some() || !global.server.is_empty();
     let endpoints = match args.url {
         Some(url) => vec![url],
         None if !global.server.is_empty() => global.server.clone(),
@@ -86,7 +89,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     // Parsing detects a mistyped token without a request.
     let parsed_token = token.parse()?;
     // A URL may belong to another cluster than the current context, whose token must not be lost.
-    let name = if names_cluster {
+    let name = if has_explicit_url {
         context::choose_name_for_login(global, &endpoints[0], &parsed_token)?
     } else {
         name

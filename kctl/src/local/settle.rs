@@ -42,8 +42,8 @@ const TIMEOUT_BEFORE_UNDO: Duration = Duration::from_secs(3);
 /// How long a change waits for the old workers that use a plugin server. Those without long
 /// requests end sooner.
 const OLD_SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the old workers to end, and for the heartbeat with which the member then requests the
-/// migrations.
+/// How long a command waits for the second part of a plugin's database migrations to begin. The
+/// control plane requests it with its first heartbeat after the old workers have ended.
 const MIGRATIONS_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finishes what a killed command has left, and tells how it ended.
@@ -107,7 +107,8 @@ async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault
     Ok(())
 }
 
-/// Waits while operations advance or the agent acts.
+/// Waits while operations advance or the agent acts. `effect` says whether the user's command
+/// changes anything; only then does the agent also repair the node.
 pub async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Fault> {
     let start = Instant::now();
     let mut last_activity = start;
@@ -128,7 +129,8 @@ pub async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Faul
     }
 }
 
-/// Waits for the second part of migrations, which the member requests once no old worker is left.
+/// Waits for the second part of a plugin's database migrations, which runs only once no old worker
+/// is left.
 pub async fn wait_for_migrations(gateway: &Kong) {
     if gateway.has_migrations_to_finish() {
         eprintln!("… finishing  the migrations");
@@ -196,6 +198,7 @@ pub fn is_working(view: &StatusView) -> bool {
         .flat_map(|node| &node.plugins)
         .filter(|plugin| plugin.code.is_empty())
         .any(|plugin| {
+            // The states that `kctl status` displays as busy are those in which the agent acts.
             let (tone, _symbol) = mark(&plugin.state);
             tone == Tone::Busy || plugin.state == StepWord::RollingBack
         });

@@ -34,7 +34,9 @@ pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome
 
 /// Fails if the operation did, after printing the details to standard error.
 pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
-    if (view.phase == Phase::Succeeded && !view.partial) || has_stopped(view) {
+    let has_fully_succeeded = view.phase == Phase::Succeeded && !view.partial;
+    let has_paused_as_requested = has_stopped(view);
+    if has_fully_succeeded || has_paused_as_requested {
         return Ok(());
     }
 
@@ -71,6 +73,7 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
 
 /// The nodes whose last step could not be proven, because Kong does not run there.
 fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeStepView> {
+    // `Unstage` only deletes files after a rollback, so it says nothing about what Kong runs.
     let nodes = view
         .steps
         .iter()
@@ -105,6 +108,7 @@ fn print_failures(view: &OperationView) {
 fn print_rejected_configs(view: &OperationView) {
     for refused in &view.refused {
         match (refused.what.as_str(), refused.id.as_str()) {
+            // An empty id means that it is unknown which configurations are affected.
             (_, "") => note!(
                 "✖ clients may not get the configurations of {}",
                 view.plugins.join(" ")
@@ -122,10 +126,12 @@ fn print_rejected_configs(view: &OperationView) {
 }
 
 fn print_aborted_removal(view: &OperationView) {
+    // An old operation lists only the nodes with problems; `forgotten` counts the others.
     let restored_nodes: usize = view
         .steps_of(StepKind::Restore)
         .map(|step| step.nodes.len() + step.forgotten as usize)
         .sum();
+    // The step `Attach` re-creates the configurations that the removal had deleted.
     let attach_summary = view
         .steps_of(StepKind::Attach)
         .next()

@@ -70,6 +70,7 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
                 ..Line::default()
             });
         } else if let Some((key, value)) = line.split_once('=') {
+            // As in Kong, `lua-package-path` is the same key as `lua_package_path`.
             let key: String = key
                 .trim()
                 .chars()
@@ -123,6 +124,7 @@ fn escape_hashes(key: &str, value: &str) -> Option<String> {
         value.split_at(comment.unwrap_or(value.len()))
     });
     let needs_escape = unescaped_hashes(meant).next().is_some();
+    // Unescape first, so that an existing `\#` gets no second backslash.
     needs_escape.then(|| meant.replace("\\#", "#").replace('#', "\\#") + comment)
 }
 

@@ -1,7 +1,8 @@
 //! Executes preflights: tests a list of plugins in a scratch Kong before the running Kong gets it.
 //!
-//! The scratch Kong loads the files through a temporary link directory. The outcome goes into the
-//! ledger's [`Attempts`], where the reconciler finds it.
+//! A *scratch* Kong is a second, temporary one. It loads the plugins through a temporary directory
+//! of links to their files. The outcome goes into the [`Attempts`] in the agent's state file, the
+//! *ledger*, from which the agent chooses its next action.
 //!
 //! Throughout, `wanted` is the whole list to test, and `plugins` are those that change, each with
 //! the *grant* (the leader's permission) for the change. `observed.proven` is the list that Kong
@@ -50,7 +51,8 @@ impl Agent {
         match outcome {
             // Not durable: after a power loss the preflight runs again.
             Ok(check) => self.ledger.update_in_memory(|record| {
-                if observed.proof_holds {
+                let kong_runs_proven_list = observed.proof_holds;
+                if kong_runs_proven_list {
                     pass_running_releases(&mut record.attempts, plugins, spec, observed);
                 }
                 record.attempts.pass_all(plugins, &wanted, how);
@@ -58,6 +60,7 @@ impl Agent {
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
             Err(failure) => {
+                // If several plugins were tested together, it is not yet known which one is faulty.
                 let mut is_final = false;
                 self.ledger.update("ledger.failed", |record| {
                     is_final = record.attempts.record_failed_preflight(plugins, &failure)
@@ -85,7 +88,8 @@ impl Agent {
         let checks = spec
             .map(|spec| select_config_checks(plugins, wanted, spec))
             .unwrap_or_default();
-        // Preflights are not merged while Kong is down, so `plugins` has only one entry then.
+        // While Kong is down, test its next start instead of a reload. The agent then tests one
+        // plugin at a time, so `plugins` has only one entry.
         match plugins.keys().next() {
             Some(plugin) if observed.kong.facts.state == KongState::Down => {
                 self.gateway.preflight_start(wanted, how, plugin).await

@@ -1,7 +1,9 @@
-//! The fallback: a directory of `kctl plugin export`, for a container that reaches no member.
+//! The fallback: the plugins that a container starts Kong with if no member of the control plane
+//! answers. It is a directory that `kctl plugin export` has written.
 //!
-//! Its releases are placed like fetched ones. So the agent later upgrades or removes them as usual.
-//! A release that the group still has needs no reload.
+//! This module packs the exported files into *artifacts*, the archives that a member would send. So
+//! the agent installs them like downloaded ones, and later upgrades or removes them as usual. If
+//! the control plane turns out to want the same releases, Kong needs no reload.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -133,7 +135,7 @@ impl ArtifactSource for Fallback {
     }
 }
 
-/// The node's condition after a start from the fallback.
+/// The warning for the node's status if Kong has started from the fallback.
 pub fn notice(record: &LedgerState) -> Option<Failure> {
     let fallback_releases = record.fallback.as_ref()?;
     let fallback_digests = fallback_releases

@@ -1,8 +1,11 @@
 //! Compares the plugin configurations that kctl manages with Kong's, under a lease, and writes the
 //! differences.
 //!
-//! Each round starts from what Kong has now, so that a crash of the agent, of Kong or of the
-//! control plane needs no repair: the next round finds what is left to do.
+//! The leader gives this *task* to a node in its spec (its desired state). The *lease* is the time
+//! for which the node may write.
+//!
+//! A *round* is one comparison with its writes. Each starts from what Kong has now, so a crash of
+//! the agent, of Kong or of the control plane needs no repair: the next round finds what is left.
 //!
 //! A *revision* is one version of a group's managed configurations. A round writes what the
 //! revision changed, after the leader has confirmed that the node still has the task. Any other
@@ -71,7 +74,8 @@ pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> Con
 /// changes.
 pub fn may_write(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
     // A mutant is a bug that tests switch on, to show that they would catch it.
-    task.heal || (task.write && (changed.contains(id) || Mutant::DriftOverwritten.is_planted()))
+    let is_part_of_revision = changed.contains(id) || Mutant::DriftOverwritten.is_planted();
+    task.heal || (task.write && is_part_of_revision)
 }
 
 /// Whether the agent must first ask the leader if it still has the task. The leader may have given
@@ -98,6 +102,7 @@ pub async fn run(
         if let Some(spec) = &spec
             && let Some(task) = task
         {
+            // Continue the last report if it is about the same task, which the grant identifies.
             let last_report = report
                 .borrow()
                 .clone()

@@ -1,5 +1,8 @@
 //! The method `path`: finds plugins that others installed and compares them with the release, but
 //! never changes them.
+//!
+//! A *Lua root* is a directory on Lua's search path, with the plugin in `kong/plugins/NAME`. The
+//! *extras* of a release are its modules elsewhere below that root.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -110,6 +113,7 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
             package.plugin
         )));
     }
+    // The root is only used to find extras, so without them any directory will do.
     let root = root.unwrap_or(dir);
     if hash_release(dir, &package.plugin, root, &extras)
         .is_ok_and(|(digest, ..)| digest == package.digest())
@@ -124,9 +128,9 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
         .cloned()
         .collect::<Vec<_>>()
         .join(", ");
-    let rest = differences.len().saturating_sub(MAX_NAMED);
-    let rest = if rest > 0 {
-        format!(" and {rest} more")
+    let unnamed_count = differences.len().saturating_sub(MAX_NAMED);
+    let rest = if unnamed_count > 0 {
+        format!(" and {unnamed_count} more")
     } else {
         String::new()
     };

@@ -4,7 +4,11 @@
 //! The leader moves an operation forward on this status, so doubt always counts against progress. A
 //! release counts as loaded only once it is *proven*: the agent has checked that Kong runs it. A
 //! plugin counts as removed only once Kong cannot load it any more. An *arranged* release was put
-//! into kong.conf while Kong was down, and has not run yet.
+//! into kong.conf while Kong was down, and has not run yet. A release is *staged* if its files are
+//! on the node.
+//!
+//! `spec` is the plugin's desired state. Its *grant* identifies the leader's request, and
+//! `attempts` has the outcomes of the agent's tries for each grant.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +47,8 @@ impl PluginReport<'_> {
         if let Some(step) = current_step {
             status.word = step;
             // Keep showing why earlier tries had to wait. The pauses between tries are short, so
-            // users would hardly see the reason otherwise. At `Proving`, the obstacle is gone.
+            // users would hardly see the reason otherwise. A try that has come as far as verifying
+            // the reload (`Proving`) has passed the obstacle.
             status.waiting = match step {
                 StepWord::Proving => None,
                 _ => attempts.repeated_wait(plugin, spec.grant).cloned(),
@@ -59,6 +64,7 @@ impl PluginReport<'_> {
             }
             status.word = StepWord::Failed;
         } else if spec.operation.is_empty() && reconcile::is_held(plugin, spec, observed) {
+            // The control plane was restored from a backup, and no operation changes the plugin.
             let message = format!(
                 "{plugin} on this node differs from the restored control plane; kctl changes \
                  nothing until you decide which one is right"
@@ -122,7 +128,7 @@ impl PluginReport<'_> {
             failure: self.failure().cloned(),
             waiting: self
                 .find_wait_for_start()
-                .or_else(|| self.find_kept_fix())
+                .or_else(|| self.find_kept_release())
                 .or_else(|| self.find_wait(&staged)),
             staged,
             old_workers: observed.kong.facts.old_workers,
@@ -152,8 +158,9 @@ impl PluginReport<'_> {
     fn proven_release(&self) -> Option<&ReleaseRef> {
         let observed = self.observed;
         let release = observed.proven.listed.get(self.plugin)?;
-        let is_missing_in_kong =
-            self.is_kong_running() && observed.kong.loaded.is_some() && !self.may_be_loaded();
+        let kong_reports_plugins = self.is_kong_running() && observed.kong.loaded.is_some();
+        let is_missing_in_kong = kong_reports_plugins && !self.may_be_loaded();
+        // `observed.proven` also lists arranged releases, which Kong has not run yet.
         let is_only_arranged =
             self.spec.enabled.is_some() && observed.next_start.awaits(self.plugin);
         if is_missing_in_kong || is_only_arranged {
@@ -164,7 +171,7 @@ impl PluginReport<'_> {
     }
 
     /// Whether Kong runs what the spec enables: that release, or none.
-    fn is_as_wanted(&self) -> bool {
+    fn runs_wanted_release(&self) -> bool {
         match (self.proven_release(), &self.spec.enabled) {
             (Some(proven), Some(enabled)) => proven.is_same_as(enabled),
             (None, None) => true,
@@ -212,7 +219,7 @@ impl PluginReport<'_> {
             return StepWord::Failed;
         }
         match stage {
-            Stage::Enabled if self.is_as_wanted() => {
+            Stage::Enabled if self.runs_wanted_release() => {
                 let has_drifted =
                     self.observed.damaged.contains_key(self.plugin) || self.is_dropped_from_conf();
                 if has_drifted {
@@ -222,7 +229,7 @@ impl PluginReport<'_> {
                 }
             }
             Stage::Absent if self.spec.staged.is_empty() => StepWord::Absent,
-            Stage::Installed if self.is_as_wanted() => StepWord::Staged,
+            Stage::Installed if self.runs_wanted_release() => StepWord::Staged,
             _ => StepWord::Pending,
         }
     }
@@ -233,7 +240,8 @@ impl PluginReport<'_> {
             return None;
         }
         let last_wait = self.attempts.waiting(self.plugin, self.spec.grant).cloned();
-        if self.is_as_wanted() || self.failure().is_some() {
+        // Kong's state is a reason to wait only while the agent still has to change Kong.
+        if self.runs_wanted_release() || self.failure().is_some() {
             return last_wait;
         }
 
@@ -259,7 +267,10 @@ impl PluginReport<'_> {
             && reconcile::needs_repair(self.plugin, self.spec, self.observed);
         let wanted_files = self.spec.staged.iter().map(ReleaseRef::placement);
         let has_wanted_files = staged.iter().map(ReleaseRef::placement).eq(wanted_files);
-        self.is_as_wanted() && has_wanted_files && !self.observed.rollback_due && !is_repair_waiting
+        self.runs_wanted_release()
+            && has_wanted_files
+            && !self.observed.rollback_due
+            && !is_repair_waiting
     }
 
     /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.
@@ -279,7 +290,7 @@ impl PluginReport<'_> {
     }
 
     /// Reports `FIX_KEPT` if the node keeps an arranged release, because the wanted one has failed.
-    fn find_kept_fix(&self) -> Option<Failure> {
+    fn find_kept_release(&self) -> Option<Failure> {
         let release = self.observed.proven.listed.get(self.plugin)?;
         let enabled = self.spec.enabled.as_ref()?;
         let has_change_failed = !release.is_same_as(enabled) && self.failure().is_some();

@@ -24,8 +24,8 @@ pub fn is_version(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"._+-".contains(&b))
 }
 
-/// The version that the plugin itself states: in the dump of a plugin in Go, or as the handler's
-/// `VERSION`.
+/// The version that the plugin itself states: in the `-dump` output of a plugin in Go, or as the
+/// handler's `VERSION`.
 pub(super) fn version_of_code(package: &Package) -> Option<String> {
     if let Some(dump) = super::go::Dump::of(package) {
         return Some(dump.version().to_owned()).filter(|v| is_version(v));
@@ -90,9 +90,9 @@ fn looks_like_version(text: &str) -> bool {
         || (text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('.'))
 }
 
-/// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `dir_names` has the names of the
-/// files' directory, of the directory around everything, and of the given file or directory;
-/// nearest first.
+/// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `dir_names` has, in this order,
+/// the names of the handler's directory, of the directory that contains all sources, and of the
+/// file or directory that the user gave.
 ///
 /// The first valid name of these wins:
 ///

@@ -157,7 +157,7 @@ fn is_target(plugin: &PluginView, node: &NodeView) -> bool {
         && (plugin.target_nodes.is_empty() || plugin.target_nodes.contains(&node.id))
 }
 
-/// Whether the node last proved the plugin's release, or one of its running upgrade.
+/// Whether the node last proved the plugin's release, or a release of an upgrade in progress.
 fn is_counted_as_running(plugin: &PluginView, node: &NodeView) -> bool {
     node.plugins
         .iter()

@@ -61,8 +61,8 @@ struct Node {
     /// As in agent.toml, but with the token.
     config: Config,
     token: JoinToken,
-    /// The machine had no agent.toml.
-    is_new: bool,
+    /// As found at the start of this command.
+    lacked_agent_toml: bool,
     /// The plugins from `--local` that the agent takes over.
     local: Option<LocalPlugins>,
 }
@@ -83,7 +83,7 @@ pub async fn run(
     } else {
         options.generate_config(&secret).await?
     };
-    let is_new = matches!(file, AgentConfig::Missing(_));
+    let lacked_agent_toml = matches!(file, AgentConfig::Missing(_));
     // The agent takes plugins of `--local` over only if its configuration names their directory.
     let inherited_lua_dir = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
     let local =
@@ -94,7 +94,7 @@ pub async fn run(
             ..config
         },
         token,
-        is_new,
+        lacked_agent_toml,
         local,
     };
 
@@ -196,8 +196,8 @@ impl Node {
     async fn gather_facts(&self, file: AgentConfig, kong: &Installation) -> Outcome<NodeFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
-        let is_running = Ledger::is_locked(&config.state_dir);
-        if is_running && self.is_new {
+        let is_agent_running = Ledger::is_locked(&config.state_dir);
+        if is_agent_running && self.lacked_agent_toml {
             let message = format!(
                 "an agent with another configuration uses {}",
                 config.state_dir.display()
@@ -232,7 +232,7 @@ impl Node {
         };
         Ok(NodeFacts {
             config: file,
-            is_running,
+            is_running: is_agent_running,
             is_kong_running: kong.is_running,
             kong_unit: kong.unit.clone(),
             has_gate,
@@ -246,7 +246,7 @@ impl Node {
     /// Whether an earlier `init` has left a ledger with another node name, but got no spec from the
     /// cluster and wrote no agent.toml.
     fn has_failed_attempt_under_other_name(&self) -> bool {
-        if !self.is_new {
+        if !self.lacked_agent_toml {
             return false;
         }
         let Ok(state) = Ledger::peek(&self.config.state_dir) else {
@@ -294,21 +294,26 @@ impl Node {
             .await
     }
 
+    /// Gives an error of joining a hint that fits this command's options.
     fn replace_hint(&self, fault: Fault) -> Fault {
         let node = &self.config.node;
         match fault.code {
             Code::WRONG_GROUPING => {
                 fault.hint("give --group the group that the token was created for")
             }
-            Code::NODE_ID_IN_USE | Code::CERTIFICATE_REVOKED if self.is_new => fault.hint(format!(
-                "choose another --name; or, if this machine replaces that node: \
-                 kctl node approve {node}, then run this command again"
-            )),
+            Code::NODE_ID_IN_USE | Code::CERTIFICATE_REVOKED if self.lacked_agent_toml => {
+                let hint = format!(
+                    "choose another --name; or, if this machine replaces that node: \
+                     kctl node approve {node}, then run this command again"
+                );
+                fault.hint(hint)
+            }
             _ => self.token.replace_hint(fault),
         }
     }
 }
 
+/// The steps of the plan that are specific to a node. [`execute::run`] calls them.
 impl Role for Node {
     async fn join(&self) -> Result<(), Fault> {
         let state_dir = &self.config.state_dir;

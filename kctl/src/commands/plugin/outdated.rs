@@ -1,4 +1,7 @@
 //! `kctl plugin outdated`: compares installed plugins with the servers that they came from.
+//!
+//! These are LuaRocks servers. A *rock* is a package there, and a plugin's *origin* is the rock and
+//! the server that it was installed from.
 
 use std::cmp::Ordering;
 
@@ -85,6 +88,7 @@ pub(super) async fn find_origin(
     servers: &mut Servers,
 ) -> Result<RockOrigin, Fault> {
     let name = &plugin.name;
+    // The origin that an earlier call has pinned must not apply to this plugin.
     servers.forget_origins();
     let is_installed = true;
     let origin = match &plugin.origin {

@@ -45,6 +45,8 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         },
         Vec::new(),
     );
+
+    // Add the rock of each named plugin to the request, in the version to install.
     let mut plugins = Vec::new();
     let mut up_to_date_lines = Vec::new();
     for (reference, plugin) in parse_arguments(&args.source, &installed)? {
@@ -69,7 +71,10 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
                 }
             }
         };
-        let Some(version) = version else { continue };
+        let Some(version) = version else {
+            // The plugin is up to date, and has no recorded rock to request again.
+            continue;
+        };
 
         let choice = inherit_options(ctx, &args.source, plugin, &version).await?;
         let rock = Requirement::exactly(&origin.rock, version);
@@ -83,9 +88,12 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
             .iter()
             .map(|plugin| format!("plugin/{}", plugin.name))
             .collect();
+        let no_operation = None::<()>;
         return ctx
             .printer
-            .print_value(&None::<()>, &names.join("\n"), || up_to_date_lines.concat());
+            .print_value(&no_operation, &names.join("\n"), || {
+                up_to_date_lines.concat()
+            });
     }
 
     // Without a target, upgrade the nodes that have the plugins.
@@ -182,6 +190,7 @@ async fn inherit_options(
     plugin: &PluginView,
     version: &RockVersion,
 ) -> Result<PluginChoice, Fault> {
+    // The installed release records whether the user renamed the plugin or changed its priority.
     let changes =
         Changes::of(&release::download(&ctx.client, &plugin.digest, &plugin.version).await?);
     let version_override = choose_version_override(plugin, version);
@@ -205,7 +214,8 @@ fn choose_version_override(plugin: &PluginView, rock_version: &RockVersion) -> O
     if is_same_rock && !rock_version.is_development() {
         return Some(plugin.version.clone());
     }
-    // In an upgrade from `1.0-1` to `1.0-2`, the installed release has the version `1.0` already.
+    // In an upgrade from `1.0-1` to `1.0-2`, the installed release has taken the version `1.0`, so
+    // the new one needs its revision.
     let needs_revision = release_version(rock_version, plugin) != rock_version.release();
     needs_revision.then(|| rock_version.to_string())
 }

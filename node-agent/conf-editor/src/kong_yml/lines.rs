@@ -123,8 +123,9 @@ fn without_comment(line: &str) -> &str {
     let mut previous = ' ';
     for (i, c) in line.char_indices() {
         match quote {
-            // The string ends, unless this is a `\"`.
-            Some(open) if c == open && !(open == '"' && previous == '\\') => quote = None,
+            // An escaped quote does not end the string.
+            Some('"') if previous == '\\' => {}
+            Some(open) if c == open => quote = None,
             Some(_) => {}
             None if c == '#' && previous.is_ascii_whitespace() => return &line[..i],
             None if matches!(c, '"' | '\'') && may_precede_value(previous) => {
@@ -214,9 +215,9 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
     let after_colon = key.len() + line.text[key.len()..].find(':').unwrap_or_default() + 1;
     let value = without_comment(line.text)[after_colon..].trim();
     if value.starts_with('[') {
-        let open =
+        let bracket_position =
             line.at.start + after_colon + line.text[after_colon..].find('[').unwrap_or_default();
-        return parse_flow_list(text, open);
+        return parse_flow_list(text, bracket_position);
     }
     if !value.is_empty() {
         return Err(unsafe_yaml(&format!(
@@ -251,7 +252,8 @@ fn parse_block_list(lines: &[Line<'_>], key_index: usize) -> Result<ListNotation
             }
             return Err(unsafe_yaml("the list has a line that is not `- name`"));
         };
-        if *indent.get_or_insert(spaces) != spaces {
+        let first_item_indent = *indent.get_or_insert(spaces);
+        if spaces != first_item_indent {
             return Err(unsafe_yaml("the list's lines are not indented alike"));
         }
 

@@ -2,7 +2,8 @@
 //! crashes of workers, Lua errors of plugins, a failing Admin API, and readiness.
 //!
 //! In a finding, `says` quotes Kong, `fix` is the advice for the user, and `repair` is what
-//! `kctl doctor --fix` does.
+//! `kctl doctor --fix` does. `then_load` appends the advice to load kong.conf, and `root` is the
+//! Admin API's answer to `GET /`.
 //!
 //! A reload (`Repair::Load`) can repair an error of the running workers if the plugins on disk load
 //! by now, which a test in a second Kong has shown.

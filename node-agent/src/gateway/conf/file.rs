@@ -84,6 +84,7 @@ impl ConfFile {
 
         let mut text = Vec::new();
         let file = place.open().map_err(|e| read_failure(path, &e))?;
+        // Take the metadata of the opened file, in case the path was replaced since the check.
         let metadata = file.metadata().map_err(|e| read_failure(path, &e))?;
         file.take(MAX_BYTES as u64 + 1)
             .read_to_end(&mut text)
@@ -124,6 +125,7 @@ impl ConfFile {
     /// # Errors
     /// `CONF_UNREADABLE`.
     pub fn check_readable_by(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
+        // A place is exposed if another user can change a directory or owns a link on its path.
         let exposed = self
             .origin
             .as_ref()
@@ -280,9 +282,12 @@ impl ConfFile {
             }
             return Place::to_change(&self.target).map_err(|e| self.write_failure(&e));
         };
-        // A link that Kong's user owns could point root at any file, so check who may write the
-        // target. A file that is clearly a kong.conf is exempt: Kong's package hands root's links
-        // over to Kong's user, who cannot make another file of root look like a kong.conf.
+        // Through a link of its own, Kong's user could make root overwrite any file. So check that
+        // the owner of the link may write the target.
+        //
+        // Skip that for a file that is clearly a kong.conf, because Kong's package makes Kong's
+        // user the owner even of links that root created. This is safe: that user cannot make
+        // another of root's files look like a kong.conf.
         if !self.is_clearly_kongs() {
             place
                 .check_writable()

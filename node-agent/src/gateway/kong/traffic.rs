@@ -7,6 +7,9 @@
 //! | Both logs, in the first sample | The minutes before the agent started | `history` |
 //! | `/status` and `/metrics` | Requests in flight; responses, without an access log | `gauges` |
 //! | `/proc` | The workers and their memory | this one |
+//!
+//! `self.sampler` remembers how far the logs were read. `self.gauges` collects the readings of
+//! Kong's APIs between two samples. `prepared` has the settings from the last `kong prepare`.
 
 pub(super) mod gauges;
 mod history;
@@ -32,6 +35,7 @@ use crate::gateway::{Pace, Traffic, TrafficSample};
 
 #[async_trait]
 impl Traffic for Kong {
+    /// Reads Kong's APIs as often as `pace` asks for, except while Kong lacks its database.
     async fn read_gauges(&self, pace: Pace) {
         if self.confirm_outage().await.is_none() {
             self.read_gauges_if_due(pace).await;
@@ -67,6 +71,7 @@ impl Traffic for Kong {
             sampler.crashed_at = Some(Instant::now());
         }
 
+        // Add the readings of the APIs. They supply the count of requests if the logs do not.
         let mut readings = self.gauges.lock();
         readings.has_access_log = sample.is_counted;
         if !sample.crashes.is_empty() {
@@ -175,6 +180,6 @@ pub(super) fn has_proxy(prepared: &KongEnv) -> bool {
             .get(key)
             .is_some_and(|listen| listen.trim() == "off")
     };
-    prepared.role() != KongRole::ControlPlane
-        && !(is_off("proxy_listen") && is_off("stream_listen"))
+    let are_listeners_off = is_off("proxy_listen") && is_off("stream_listen");
+    prepared.role() != KongRole::ControlPlane && !are_listeners_off
 }

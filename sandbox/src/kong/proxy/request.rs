@@ -1,7 +1,8 @@
 //! The Lua table through which plugins read a request and change its answer.
 //!
-//! The prelude's `ngx` and PDK functions work on this table. The proxy fills it before a phase,
-//! and reads the plugins' changes from it afterwards.
+//! In this imitation of Kong, the Lua functions `ngx.*` and `kong.*` work on this table. The proxy
+//! fills it before a phase, such as `access`, and reads the plugins' changes from it afterwards.
+//! Prefixes such as `init.lua:1641` imitate the lines of Kong's own log.
 
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};

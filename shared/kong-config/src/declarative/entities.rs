@@ -183,7 +183,8 @@ impl<'a> Entities<'a> {
             return Some(named_id(entity.kind, entity.key()?));
         }
 
-        // Kong derives the id from the references as they are spelt.
+        // Kong derives a plugin's id from its name and from its references to a service, route or
+        // consumer, exactly as the file spells them. For a nested plugin, that is the parent's id.
         let mut written_scope = Scope::default();
         for part in ScopeKind::ALL {
             let text = if let Some(reference) = entity.fields.get(part.as_str()) {
@@ -195,6 +196,7 @@ impl<'a> Entities<'a> {
             };
             written_scope.set(part, Some(text.to_owned()));
         }
+        // `derived_id` can avoid the ids of other entities, which this prediction must not do.
         let is_id_taken = |_: &str| false;
         Some(derived_id(entity.key()?, &written_scope, is_id_taken))
     }

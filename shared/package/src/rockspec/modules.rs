@@ -2,6 +2,7 @@
 //!
 //! Modules are in `build.modules` or `build.install.lua`, and `build.platforms` may override both.
 //! An entry is usually `["a.b"] = "src/b.lua"`, but may also lack the name, or have several files.
+//! Installed files that get no module name are collected in `unnamed_files`.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -99,8 +100,8 @@ fn read_section(spec: &mut Rockspec, section: &Value, build_type: &str) {
 
 /// Adds one entry of `build.modules` or `build.install.lua`.
 fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
-    // A table is LuaRocks's way to name sources of a C module; one Lua file in it is a common
-    // mistake.
+    // LuaRocks expects a list of files only for the sources of a C module. A list with a single Lua
+    // file is a common mistake, so it counts as a Lua module here.
     let sources = value.get("sources").unwrap_or(value);
     let files: Vec<&str> = match sources {
         Value::Text(file) => vec![file.as_str()],

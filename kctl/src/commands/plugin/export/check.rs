@@ -1,6 +1,8 @@
 //! Checks that Kong can load an export: with the linter, and with the Kong of this machine if there
 //! is one. The latter is the agent's *preflight*, which starts a second, *scratch* Kong with the
 //! plugins in a temporary directory.
+//!
+//! An *export* is the directory of plugins that `kctl plugin export` writes for a container image.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -35,13 +37,13 @@ const BASE_SETTINGS: &str = "database = off\nanonymous_reports = off\n";
 /// Fails on conflicts between the releases, on errors of the linter, and on required modules that
 /// neither the export nor Kong has.
 ///
-/// With `has_provided`, the image has libraries whose modules kctl does not know, so a missing
-/// module is no error.
+/// With `image_has_libraries`, a missing module is no error, because kctl does not know which
+/// modules those libraries have.
 pub fn check_releases(
     releases: &[Release],
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
-    has_provided: bool,
+    image_has_libraries: bool,
 ) -> Outcome {
     let packages: Vec<&Package> = releases
         .iter()
@@ -74,7 +76,7 @@ pub fn check_releases(
                 continue;
             };
             let has_user_policy = args.policy.iter().any(|policy| policy.rule == finding.rule);
-            if has_provided || has_user_policy || is_exported(module) {
+            if image_has_libraries || has_user_policy || is_exported(module) {
                 continue;
             }
 
@@ -124,6 +126,8 @@ impl LocalKong {
             .and_then(|()| fs::set_permissions(&conf, Permissions::from_mode(0o644)))
             .ok()?;
 
+        // With `starts_kong`, Kong's commands run as the user of this process. Root must not do
+        // that if Kong normally runs as another user.
         let starts_kong = !runs_without_root(&bin);
         let gateway = Kong::new(KongConfig {
             bin,
@@ -226,8 +230,7 @@ impl LocalKong {
     }
 }
 
-/// Whether this machine's Kong is known to run without root. Root then runs its executable only as
-/// the owner of that file.
+/// Whether this process is root, while this machine's Kong is known to run as another user.
 fn runs_without_root(bin: &Path) -> bool {
     let drops_root_in = |prefix: PathBuf| {
         let paths = KongPaths {

@@ -70,6 +70,9 @@ impl Kong {
     }
 
     /// Runs `reload`, and repeats it if an outage may be why it failed.
+    ///
+    /// A failure is `Sent` if Kong's master got the signal to reload, so that the caller must roll
+    /// back. After `NotSent`, Kong is unchanged.
     pub(super) async fn reload_through_outages<F: Future<Output = Result<(), ReloadFailure>>>(
         &self,
         wanted: &WantedPlugins,
@@ -83,9 +86,8 @@ impl Kong {
                 Ok(()) => return Ok(()),
                 Err(ReloadFailure::Sent(failure)) => {
                     signals_sent += 1;
-                    if self.running_processes().is_err()
-                        || !self.is_explained_by_outage(&failure, started_at).await
-                    {
+                    let is_kong_down = self.running_processes().is_err();
+                    if is_kong_down || !self.is_explained_by_outage(&failure, started_at).await {
                         return Err(ReloadFailure::Sent(failure));
                     }
                     if signals_sent == MAX_RELOADS {
@@ -100,8 +102,9 @@ impl Kong {
                 }
                 // Kong is unchanged, so the caller can wait without a rollback.
                 Err(not_sent) if signals_sent == 0 => return Err(not_sent),
-                // The outage continues. The workers of an earlier try cannot be verified any more,
-                // because each try discards the log position of the previous one.
+                // The outage continues, so wait and reload again. Unlike above, Kong's state cannot
+                // be verified first: that needs the position in Kong's log of the earlier reload,
+                // which this try has discarded.
                 Err(ReloadFailure::NotSent(failure))
                     if failure.code == Code::DATABASE_UNREACHABLE =>
                 {

@@ -81,6 +81,7 @@ impl Kong {
         tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
+        // Without a database, the entities are in Kong's declarative configuration.
         if let Some(declared) = self.read_declared_plugins(prepared)? {
             let missing = &declared.names() - &prepared.dialect.expand_bundled(names);
             return if missing.is_empty() {
@@ -90,6 +91,7 @@ impl Kong {
             };
         }
 
+        // Otherwise ask the Admin API, whose `GET /` lists the plugins in use.
         let Some(api) = self.admin_api(prepared) else {
             return Ok(());
         };
@@ -132,6 +134,7 @@ impl Kong {
         let lists_bundled = names.iter().any(|name| name == "bundled");
         let pending_edit = self.state_file.snapshot().pending.unwrap_or_default();
 
+        // The Admin API calls the plugins in use "enabled".
         let mut missing = root.enabled.clone();
         missing.retain(|name| {
             let is_bundled = lists_bundled && prepared.dialect.bundles(name);
@@ -139,7 +142,8 @@ impl Kong {
             // that the agent's unfinished edit has removed from the list.
             let loads_implicitly =
                 root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
-            !(names.contains(name) || is_bundled || loads_implicitly)
+            let would_load = names.contains(name) || is_bundled || loads_implicitly;
+            !would_load
         });
         missing
     }

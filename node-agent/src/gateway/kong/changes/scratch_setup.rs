@@ -8,6 +8,11 @@
 //! 2. [`Kong::test_with_existing_configs`] reads the configurations of the plugins that change.
 //! 3. [`Kong::test_in_scratch`] checks that a reload would keep the node's other settings, and then
 //!    tests the edited kong.conf in a scratch prefix.
+//!
+//! Throughout, `wanted` is the list of plugins to test, and `checks` names the plugins whose
+//! existing configurations (*entities*) are tested too. To *fit* a configuration to a release is to
+//! drop the values that the release has no field for, where that is allowed. `prepared` has the
+//! settings from the last `kong prepare`.
 
 use std::path::Path;
 
@@ -46,7 +51,8 @@ impl Kong {
 
         let running = self.running_plugins();
         let mut plugin_lists = vec![wanted];
-        // Only the schema of the running release tells which values are defaults.
+        // A rollback may drop any value, but other changes only defaults. Only the schema of the
+        // running release tells which values those are.
         if checks.values().any(|check| !check.goes_back) {
             plugin_lists.push(&running);
         }
@@ -54,6 +60,7 @@ impl Kong {
 
         let result = self.test_with_existing_configs(wanted, mode, checks).await;
         let depends_on_schemas = match &result {
+            // The declarative file may keep values that an earlier change has dropped.
             Ok(_) => self.has_kept_values(),
             Err(failure) => is_about_configs(&failure.code),
         };
@@ -122,7 +129,9 @@ impl Kong {
             return false;
         }
         let is_rollback = checks.values().all(|check| check.goes_back);
-        is_rollback || mode.max(self.config.preflight) == Preflight::Parse
+        // The stricter of the requested mode and the node's configured one applies.
+        let only_parses = mode.max(self.config.preflight) == Preflight::Parse;
+        is_rollback || only_parses
     }
 
     /// Reads the configurations of each plugin in `checks`, as its release in `wanted` would get
@@ -137,6 +146,7 @@ impl Kong {
         let names: Vec<_> = checks.keys().collect();
         let entities_by_plugin = match &node_api {
             Some(api) => api.entities_of(&names).await?,
+            // A node without an Admin API may have cached its configuration on disk.
             None => names
                 .iter()
                 .map(|name| config_cache::entities(self.prefix(), prepared, name.as_str()))

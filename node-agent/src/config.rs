@@ -72,7 +72,8 @@ pub struct Config {
         deserialize_with = "deserialize_duration"
     )]
     pub forget_after: Duration,
-    /// Set by `run` for its own boot gate.
+    /// Set by `kctl node-agent run`, which starts Kong itself, while it puts the plugins in place
+    /// before that start.
     #[serde(skip)]
     pub is_supervised: bool,
     /// Set for a command with `--local` that only reads; see [`AgentPolicy::is_passive`].

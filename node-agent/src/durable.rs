@@ -2,6 +2,7 @@
 //!
 //! Every step has a name. Between its parts it passes named points ([`faults`]), where a test can
 //! kill the process, let the step fail, or simulate a power cut. [`STEPS`] lists them all.
+//! The `faults::record_*` calls tell that simulation which changes a power cut would lose.
 
 pub mod faults;
 
@@ -19,6 +20,10 @@ use kctl_shared::spec::Failure;
 use crate::guarded;
 
 /// All durable steps with the points that each of them passes, in order.
+///
+/// A name begins with what the step changes: the agent's state file (`ledger`), plugin files
+/// (`store`), a directory of links to them (`gen`), kong.conf (`conf`), or Kong and the agent's
+/// record of it (`kong`).
 pub const STEPS: &[(&str, &[&str])] = &[
     ("ledger.start", REPLACE),
     ("ledger.spec", REPLACE),
@@ -223,7 +228,8 @@ fn sync_together(files: &[File]) {
     });
 }
 
-/// Makes a new symbolic link.
+/// Makes a new symbolic link. It has no content to sync, and is durable after a sync of its
+/// directory.
 ///
 /// # Errors
 /// Those of `symlink`.

@@ -147,7 +147,7 @@ impl Packages {
         }
     }
 
-    /// Placements on this node, by name alone; see [`Self::verify`].
+    /// Lists the placements that have a slot. It does not check their files; [`Self::verify`] does.
     pub fn stored(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
         slot::list_placements(&self.root)
     }
@@ -217,7 +217,8 @@ impl Packages {
         }
     }
 
-    /// Whether the release is a plugin in Go. Only such a release has a dump file.
+    /// Whether the release is a plugin in Go. Only such a release has a [`DUMP_FILE`], which tells
+    /// Kong its name, version and schema.
     fn is_in_go(&self, plugin: &PluginName, placement: &Placement) -> bool {
         placement.method.is_store() && self.staged_dir(plugin, placement).join(DUMP_FILE).is_file()
     }

@@ -3,17 +3,31 @@
 //! Level-triggered: it depends only on the present state, not on how the node got there. The
 //! agent's loop executes the first action, observes, and calls this again.
 //!
-//! It first decides for each plugin alone (`round.rs`), and then combines the decisions:
+//! The *spec* is the desired state from the leader. A plugin is *listed* if Kong's `plugins`
+//! setting names it. The *proven* list is the last one that Kong was seen to run. A *link
+//! directory* has links to the files of one such list.
 //!
-//! - Plugins that wait for a preflight (the test in a scratch Kong) or for a reload share one. If
-//!   that fails, each gets its own, to find the plugin that causes the failure.
-//! - Plugins that are in use but not listed are always added together, because Kong rejects a list
-//!   that lacks one of them. So are *companions*: plugins whose shared module changes.
-//! - A *rescue*, the rollback of a change that does harm, comes first and shares no reload.
+//! A change takes these actions, in this order:
 //!
-//! A plugin is *listed* if Kong's `plugins` setting names it. The *proven* list is the last one
-//! that Kong was seen to run. A *link directory* has links to the files of one such list. To
-//! *drain* a node is to take it out of its load balancer, with a *hook* that the user configures.
+//! | Action | Effect |
+//! |---|---|
+//! | `Fetch` | Puts the files of a release on the node |
+//! | `Preflight` | Tests the new list in a second, temporary Kong |
+//! | `Drain` | Takes the node out of its load balancer, if the user has set a command (*hook*) |
+//! | `Enact` | Edits kong.conf, reloads Kong, and checks that it runs the new list |
+//! | `Undrain` | Brings the node back into its load balancer |
+//! | `Delete` | Removes files that nothing needs any more |
+//!
+//! A Kong that is down cannot reload. Then `Arrange` puts the change into kong.conf for the next
+//! start, and `Confirm` later records that Kong has started with it.
+//!
+//! One planner for each plugin decides that plugin's next step. This file combines the steps, so
+//! that plugins share preflights and reloads. Two cases are special:
+//!
+//! - *Companions* are plugins that ship the same Lua module. If that module changes, they must all
+//!   change in one reload.
+//! - A *rescue* is the rollback of a change that harms clients. It comes first, and shares no
+//!   reload with other changes.
 #![deny(clippy::disallowed_methods)]
 
 mod companions;
@@ -63,7 +77,8 @@ pub struct NodeObservation {
     /// Whether there are link directories that neither kong.conf, nor the prepared configuration,
     /// nor a proof names.
     pub has_idle_link_dirs: bool,
-    /// Warnings for the status: files of others that a removal left, or a start from the fallback.
+    /// Warnings for the status: a removal has left files of others, or Kong has started with
+    /// exported plugins because the node had no spec.
     pub notices: Vec<Failure>,
     /// Placements whose files no longer match the release.
     pub damaged: BTreeMap<PluginName, BTreeSet<Placement>>,
@@ -78,7 +93,7 @@ pub struct NodeObservation {
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
     /// Plugins to leave unchanged because the cluster was restored from a backup; see
-    /// [`crate::ledger::LedgerState::held`].
+    /// [`crate::ledger::LedgerState::held`]. Unrelated to `NodeSpec::hold`, which a user sets.
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Why the agent no longer reloads Kong to repair it.
     pub repairs_stopped: Option<Failure>,
@@ -170,7 +185,8 @@ fn plan_actions(
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
-    // A node on hold only leaves or joins its load balancer.
+    // A user has put the node on hold, so its plugins must not change. It only leaves or joins its
+    // load balancer.
     if let Some(hold) = &spec.hold {
         let action = if hold.drain {
             plan_drain(observed, BTreeMap::new())
@@ -199,7 +215,7 @@ fn plan_plugin_actions(
     now: Timestamp,
 ) -> Vec<Action> {
     // Decide for each plugin. Those that need a reload are collected, so that they can share one.
-    let rounds: Vec<_> = spec
+    let planners: Vec<_> = spec
         .plugins
         .iter()
         .map(|(plugin, spec)| PluginRound {
@@ -210,33 +226,38 @@ fn plan_plugin_actions(
             now,
         })
         .collect();
-    let mut actions = Vec::new();
+    let mut immediate_actions = Vec::new();
     let mut awaiting_reload = Vec::new();
-    for round in &rounds {
-        match round.next_step() {
-            Some(NextStep::Now(action)) => actions.extend(with_companions(*action, spec, observed)),
-            Some(NextStep::Reload) => awaiting_reload.push(round),
+    for planner in &planners {
+        match planner.next_step() {
+            Some(NextStep::Now(action)) => {
+                immediate_actions.extend(with_companions(*action, spec, observed));
+            }
+            Some(NextStep::Reload) => awaiting_reload.push(planner),
             None => {}
         }
     }
-    let mut actions = preflights::merge(actions, observed, attempts);
+    let mut actions = preflights::merge(immediate_actions, observed, attempts);
     retain_unblocked(&mut awaiting_reload, spec, observed);
 
     // A rescue gets a reload of its own, so that no other change can make it fail.
-    let is_rescue = |round: &&PluginRound<'_>| spec.purpose(round.plugin) == Purpose::Rescue;
+    let is_rescue = |planner: &&PluginRound<'_>| spec.purpose(planner.plugin) == Purpose::Rescue;
     let has_rescue = awaiting_reload.iter().any(is_rescue);
     if has_rescue {
         awaiting_reload.retain(is_rescue);
     }
 
-    match plan_reload(&awaiting_reload, &rounds, spec, observed, now) {
-        Some(Action::Enact { plugins, .. }) if must_drain_first(observed, has_rescue) => {
-            actions.extend(plan_drain(observed, plugins));
+    if awaiting_reload.is_empty() {
+        actions.extend(plan_undrain(observed));
+    } else if may_reload_now(&awaiting_reload, spec, observed, now) {
+        let batch = choose_reload_batch(&awaiting_reload, &planners, spec);
+        match plan_reload(&batch, observed) {
+            // Only drain for now. A later call plans the reload again.
+            Action::Enact { plugins, .. } if must_drain_first(observed, has_rescue) => {
+                actions.extend(plan_drain(observed, plugins));
+            }
+            action => actions.push(action),
         }
-        Some(action) => actions.push(action),
-        // Bring the node back only when no other plugin waits for a reload.
-        None if awaiting_reload.is_empty() => actions.extend(plan_undrain(observed)),
-        None => {}
     }
 
     // Delete unused link directories only when nothing else is due and no old worker may still load
@@ -270,20 +291,21 @@ fn must_drain_first(observed: &NodeObservation, has_rescue: bool) -> bool {
     observed.policy.drains && observed.drain_state != DrainState::Out && !skips_drain
 }
 
-/// Keeps the plugins whose reload waits neither for old workers nor for a companion.
+/// Drops the plugins that must wait for the workers of earlier reloads to exit. Then drops those
+/// with a companion that is not ready for the reload.
 fn retain_unblocked(
     awaiting_reload: &mut Vec<&PluginRound<'_>>,
     spec: &NodeSpec,
     observed: &NodeObservation,
 ) {
     awaiting_reload
-        .retain(|round| old_workers::find_obstacle(round.plugin, spec, observed).is_none());
+        .retain(|planner| old_workers::find_obstacle(planner.plugin, spec, observed).is_none());
     let ready_plugins: BTreeSet<_> = awaiting_reload
         .iter()
-        .map(|round| round.plugin.clone())
+        .map(|planner| planner.plugin.clone())
         .collect();
-    awaiting_reload.retain(|round| {
-        round
+    awaiting_reload.retain(|planner| {
+        planner
             .companions(spec)
             .is_some_and(|companions| companions.is_subset(&ready_plugins))
     });
@@ -304,8 +326,9 @@ fn rank(action: &Action, has_rescue: bool) -> u8 {
     }
 }
 
-/// Adds the changes of the plugin's companions to an action. Returns `None` if the action has to
-/// wait, because the files of a companion are not on the node yet.
+/// Adds the releases that the spec enables for the plugin's companions to an action. A preflight
+/// may also use releases that are not enabled yet. Returns `None` if the action has to wait,
+/// because the files of a companion are not on the node yet.
 fn with_companions(
     mut action: Action,
     spec: &NodeSpec,
@@ -343,35 +366,36 @@ fn is_hook_due(observed: &NodeObservation, target: DrainState) -> bool {
     observed.policy.drains && observed.drain_state != target && observed.hook_failure.is_none()
 }
 
-/// Plans one reload for the plugins in `awaiting_reload`, or the preflight that it still needs.
-fn plan_reload(
+/// Whether the interval since the last reload has passed. The return to a former release does not
+/// wait for it.
+fn may_reload_now(
     awaiting_reload: &[&PluginRound<'_>],
-    rounds: &[PluginRound<'_>],
     spec: &NodeSpec,
     observed: &NodeObservation,
     now: Timestamp,
-) -> Option<Action> {
-    // Keep the interval between reloads, except for the return to a former release.
-    let is_too_soon = observed
+) -> bool {
+    let has_interval_passed = observed
         .last_reload
-        .is_some_and(|at| now.since(at) < observed.policy.reload_interval_ms);
+        .is_none_or(|at| now.since(at) >= observed.policy.reload_interval_ms);
     let goes_back = awaiting_reload
         .iter()
-        .any(|round| spec.purpose(round.plugin).goes_back());
-    if (is_too_soon && !goes_back) || awaiting_reload.is_empty() {
-        return None;
-    }
+        .any(|planner| spec.purpose(planner.plugin).goes_back());
+    has_interval_passed || goes_back
+}
 
-    let batch = choose_reload_batch(awaiting_reload, rounds, spec);
+/// Plans one reload for the plugins in `batch`, or the preflight that it still needs.
+fn plan_reload(batch: &[&PluginRound<'_>], observed: &NodeObservation) -> Action {
+    // The new list is the proven one with the batch's changes. It has no link directory yet.
     let mut plugins = BTreeMap::new();
     let mut wanted = observed.proven.clone();
     wanted.link_dir = None;
-    for round in &batch {
-        plugins.insert(round.plugin.clone(), round.spec.grant);
-        wanted.change(round.plugin, round.spec.enabled.as_ref());
-        // After the rollback of a takeover, the user's own copy of the plugin stays listed.
-        if round.gives_back() {
-            wanted.unlisted.remove(round.plugin);
+    for planner in batch {
+        plugins.insert(planner.plugin.clone(), planner.spec.grant);
+        wanted.change(planner.plugin, planner.spec.enabled.as_ref());
+        // kctl had replaced the user's own copy of the plugin, and that is being rolled back. Keep
+        // the name in kong.conf, so that Kong loads the user's copy again.
+        if planner.gives_back() {
+            wanted.unlisted.remove(planner.plugin);
         }
     }
 
@@ -379,48 +403,52 @@ fn plan_reload(
     // this reload lacks one of them, test again, as thoroughly as any plugin of the batch needs.
     let preflight = batch
         .iter()
-        .filter_map(|round| {
-            round
+        .filter_map(|planner| {
+            planner
                 .attempts
-                .find_preflight_to_repeat(round.plugin, &wanted)
+                .find_preflight_to_repeat(planner.plugin, &wanted)
         })
         .max();
     match preflight {
-        Some(how) => Some(Action::Preflight {
+        Some(how) => Action::Preflight {
             plugins,
             wanted,
             how,
-        }),
-        None => Some(Action::Enact { plugins, wanted }),
+        },
+        None => Action::Enact { plugins, wanted },
     }
 }
 
 /// Chooses the plugins of the next reload, including their companions.
 ///
 /// - Usually the batch has all plugins that wait for a reload.
-/// - A *suspect* was part of a shared change that failed. Suspects are reloaded one at a time.
-/// - A *required* plugin is in use but not listed. Kong rejects any list that lacks one, so all
-///   required plugins go together, even suspects and those that pause before a retry.
+/// - Plugins whose shared change has failed are retried one at a time, to find the cause.
+/// - A *required* plugin has configurations in Kong but is not listed. Kong rejects any list that
+///   lacks one, so all required plugins go together, even after a failure.
 fn choose_reload_batch<'a>(
     awaiting_reload: &[&'a PluginRound<'a>],
-    rounds: &'a [PluginRound<'a>],
+    planners: &'a [PluginRound<'a>],
     spec: &NodeSpec,
 ) -> Vec<&'a PluginRound<'a>> {
-    let required = rounds
+    let required = planners
         .iter()
-        .filter(|round| round.is_required_but_unlisted());
-    let suspects: Vec<_> = awaiting_reload
+        .filter(|planner| planner.is_required_but_unlisted());
+    let failed_together: Vec<_> = awaiting_reload
         .iter()
-        .filter(|round| round.attempts.must_go_alone(round.plugin, round.spec.grant))
+        .filter(|planner| {
+            planner
+                .attempts
+                .must_go_alone(planner.plugin, planner.spec.grant)
+        })
         .collect();
 
-    let is_suspect_required = suspects
+    let has_required_failed = failed_together
         .iter()
-        .any(|round| round.is_required_but_unlisted());
-    let batch: Vec<&PluginRound<'_>> = if is_suspect_required {
+        .any(|planner| planner.is_required_but_unlisted());
+    let batch: Vec<&PluginRound<'_>> = if has_required_failed {
         required.collect()
-    } else if let Some(suspect) = suspects.first() {
-        vec![suspect]
+    } else if let Some(first_failed) = failed_together.first() {
+        vec![first_failed]
     } else {
         awaiting_reload.iter().copied().chain(required).collect()
     };
@@ -428,12 +456,12 @@ fn choose_reload_batch<'a>(
     // The companions of a plugin include the plugin itself.
     let names: BTreeSet<_> = batch
         .iter()
-        .filter_map(|round| round.companions(spec))
+        .filter_map(|planner| planner.companions(spec))
         .flatten()
         .collect();
-    rounds
+    planners
         .iter()
-        .filter(|round| names.contains(round.plugin))
+        .filter(|planner| names.contains(planner.plugin))
         .collect()
 }
 
@@ -484,34 +512,34 @@ fn is_missing_in_conf(
     !(has_link_dir && has_name && has_nginx_settings && has_server)
 }
 
-/// Whether the plugin is neither listed nor about to be loaded through something that the agent
-/// did.
+/// Whether the agent has nothing left to unload: the plugin is neither listed nor about to be
+/// loaded, or others have listed it.
 pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    check_plugin(plugin, spec, observed, |round| {
-        round.is_foreign() || round.is_gone()
+    ask_planner(plugin, spec, observed, |planner| {
+        planner.is_foreign() || planner.is_gone()
     })
 }
 
 /// Whether the plugin is listed although this agent never added it.
 pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    check_plugin(plugin, spec, observed, |round| round.is_foreign())
+    ask_planner(plugin, spec, observed, |planner| planner.is_foreign())
 }
 
 /// Whether the agent leaves the plugin unchanged, because the cluster was restored from a backup
 /// and its spec may be out of date.
 pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    check_plugin(plugin, spec, observed, |round| {
-        round.is_held_after_restore()
+    ask_planner(plugin, spec, observed, |planner| {
+        planner.is_held_after_restore()
     })
 }
 
 /// Whether the spec asks for no change of the plugin, but the node differs from what was proven.
 pub fn needs_repair(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    check_plugin(plugin, spec, observed, |round| round.needs_repair())
+    ask_planner(plugin, spec, observed, |planner| planner.needs_repair())
 }
 
 /// Evaluates a predicate that depends neither on past attempts nor on the time.
-fn check_plugin(
+fn ask_planner(
     plugin: &PluginName,
     spec: &PluginSpec,
     observed: &NodeObservation,

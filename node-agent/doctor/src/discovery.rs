@@ -5,6 +5,9 @@
 //!
 //! For each path, the first of these counts: the user's option, the start command in the unit, the
 //! command line of a process above Kong's master, and Kong's default.
+//!
+//! The *prefix* is Kong's runtime directory. A `tree` is the processes of the running Kong, and is
+//! `None` while Kong is down.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -69,6 +72,13 @@ impl StartCommand {
         })
     }
 
+    /// The start command in the command line of a process above Kong's master.
+    fn of_ancestors(tree: &ProcessTree) -> Option<Self> {
+        process::ancestor_commands(tree.master.pid)
+            .into_iter()
+            .find_map(|words| Self::parse(&words))
+    }
+
     /// The first of the unit's commands that starts Kong. `KONG_PREFIX` may supply its prefix.
     fn of(unit: &Unit) -> Option<Self> {
         let start = unit
@@ -99,19 +109,10 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
     let tree = known_prefix.as_deref().and_then(ProcessTree::of);
     let unit = find_unit(known_prefix.as_deref(), tree.as_ref());
 
-    // Find the start command: in the unit, or else in the command line of an ancestor of Kong's
-    // master.
-    let parent_commands = tree
-        .iter()
-        .flat_map(|tree| process::ancestor_commands(tree.master.pid));
     let unit_start = unit.as_ref().and_then(StartCommand::of);
     let bin = find_executable(options, unit_start.as_ref())?;
     let is_conf_from_process = unit_start.is_none() && options.conf.is_none();
-    let start = unit_start.or_else(|| {
-        parent_commands
-            .into_iter()
-            .find_map(|words| StartCommand::parse(&words))
-    });
+    let start = unit_start.or_else(|| tree.as_ref().and_then(StartCommand::of_ancestors));
 
     // Relative paths of the start command begin in Kong's working directory.
     let directory = known_prefix
@@ -191,9 +192,13 @@ fn ensure_files_exist(location: &KongLocation) -> Result<(), Fault> {
 /// forge that command line, and must not be able to make root edit an arbitrary file.
 fn check_conf_from_process(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
     // The file is trusted if Kong's user owns it anyway, or if it is clearly a kong.conf.
-    let is_doubtful = |file: ConfFile| file.owner.0 != tree.rights.user && !file.is_clearly_kongs();
+    let is_trusted = |file: ConfFile| {
+        let (owner, _group) = file.owner;
+        owner == tree.rights.user || file.is_clearly_kongs()
+    };
+    // The risk exists only if kctl runs as root and Kong does not.
     if tree.rights.drops_root()
-        && ConfFile::read(conf, Dialect::default().grammar).is_ok_and(is_doubtful)
+        && ConfFile::read(conf, Dialect::default().grammar).is_ok_and(|file| !is_trusted(file))
     {
         return Err(not_located(
             format!(
@@ -276,6 +281,8 @@ async fn guess_conf(location: &KongLocation, is_running: bool) -> Result<PathBuf
         return Ok(location.conf.clone());
     }
 
+    // The settings differ from the file. Run the doctor's full examination, without progress
+    // output, to find out where they came from.
     match origin(&gather(location, &|_| {}).await) {
         Origin::OtherConf(Some(other)) => Ok(other),
         Origin::OtherConf(None) => Err(not_located(
@@ -287,7 +294,7 @@ async fn guess_conf(location: &KongLocation, is_running: bool) -> Result<PathBuf
 }
 
 /// Whether Kong runs with every value of the file. This needs none of Kong's commands, which take
-/// seconds.
+/// seconds. `None` if the file or the running settings cannot be read.
 fn runs_as_written(location: &KongLocation) -> Option<bool> {
     let dialect = Dialect::default();
     let written = ConfFile::read(&location.conf, dialect.grammar)

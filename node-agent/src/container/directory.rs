@@ -29,8 +29,8 @@ const HINT: &str = "set KCTL_DIR to a writable directory that only this containe
 pub struct Directory(PathBuf);
 
 impl Directory {
-    /// Takes `KCTL_DIR`, else the directory of `copy-to` if it is writable, else one in the
-    /// temporary directory.
+    /// Takes the first of these: `KCTL_DIR`; the directory into which `kctl node-agent copy-to` has
+    /// put this executable, if it is writable; `kctl` in the temporary directory.
     ///
     /// # Errors
     /// `STATE_DIR`, `LUA_DIR_UNUSABLE`.
@@ -53,9 +53,10 @@ impl Directory {
         Ok(Self(root))
     }
 
-    /// The directory of a `run` that has started a node with these variables, if that still runs.
+    /// Finds the directory of a running `kctl node-agent run`, from the container's `variables`.
     pub fn find_in_use(variables: &Variables) -> Option<Self> {
         let configured_dir = configured_root(variables);
+        // `BASH_ENV` may name the start script that `copy-to` has put beside its executable.
         let hook_dir = variables
             .get(install::BASH_ENV)
             .and_then(|hook| Some(Path::new(hook).parent()?.to_owned()));
@@ -70,7 +71,7 @@ impl Directory {
         .into_iter()
         .flatten()
         .map(Self);
-        // A running `run` holds the lock.
+        // The directory is in use if another process holds its lock.
         candidates.find(|directory| {
             directory.agent_config().is_file()
                 && DirectoryLock::acquire(&[&directory.run_dir()]).is_err()

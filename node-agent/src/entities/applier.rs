@@ -10,6 +10,8 @@
 //! 1. A round finds the entity, and saves a copy in the control plane.
 //! 2. The leader *records* its id in the Raft log, which adds the id to `task.delete`.
 //! 3. A later round deletes it.
+//!
+//! An *entity* is one configuration of the plugin. A task with `scan_only` only reports them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +33,7 @@ use crate::gateway::entities::ingress;
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause, while a removal only waits for its last scans.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(50);
-/// The leader takes the entities as gone after this many empty scans in a row (the detach barrier).
+/// The leader takes the entities as gone after this many empty scans in a row.
 const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 /// Works on the entity task of the accepted spec, until `shutdown`.
@@ -63,15 +65,11 @@ pub async fn run(
                 report.send_if_modified(|report| report.take().is_some());
             }
             Some(task) => {
-                // The counts of scans go on only while the task is the same.
-                let empty_report = EntityReport::for_task(task);
-                let last_report = report
-                    .borrow()
-                    .clone()
-                    .filter(|report| report.is_for_same_task(&empty_report));
-                let mut next_report = last_report.unwrap_or(empty_report);
+                let mut next_report = continue_or_begin_report(report.borrow().clone(), task);
                 let round_start = Instant::now();
-                next_report.waiting = worker.run_round(task, &mut next_report).await.err();
+                let outcome = worker.run_round(task, &mut next_report).await;
+                // A failed round is retried, so its error is the reason why the task waits.
+                next_report.waiting = outcome.err();
                 if is_nearly_over(task, &next_report) {
                     // Pause as long as the round took, to limit the load on the Admin API.
                     pause = round_start
@@ -89,6 +87,14 @@ pub async fn run(
             () = tokio::time::sleep(pause), if task.is_some() => {}
         }
     }
+}
+
+/// Keeps the last report with its counts of scans if it is about `task`, else begins an empty one.
+fn continue_or_begin_report(last_report: Option<EntityReport>, task: &EntityTask) -> EntityReport {
+    let empty_report = EntityReport::for_task(task);
+    last_report
+        .filter(|report| report.is_for_same_task(&empty_report))
+        .unwrap_or(empty_report)
 }
 
 struct EntityWorker {
@@ -130,7 +136,8 @@ impl EntityWorker {
         found: Vec<Entity>,
         report: &mut EntityReport,
     ) -> Result<(), Failure> {
-        // The check also returns Kong's data planes that lag behind.
+        // Check that the entities can be deleted. In Kong's hybrid mode, this also returns the data
+        // planes that lack the current configuration.
         report.late = self.gateway.check_can_detach(&task.plugin, &found).await?;
 
         // Delete nothing that the ingress controller would re-create. Still report the scan, so
@@ -234,9 +241,12 @@ impl EntityWorker {
 /// Whether only one or two more empty scans are needed to prove that nothing is left.
 fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
     let deletes = !task.scan_only && task.attach.is_empty();
+    let has_round_succeeded = report.waiting.is_none();
+    // A round saves entities only while the leader has not recorded them.
+    let is_all_recorded = report.saved.is_none();
     deletes
-        && report.waiting.is_none()
-        && report.saved.is_none()
+        && has_round_succeeded
+        && is_all_recorded
         && report.empty_in_a_row < REQUIRED_EMPTY_SCANS
 }
 

@@ -55,6 +55,7 @@ impl Installation {
     pub fn of(bin: &Path) -> Self {
         // `executables` is also the work queue: it grows while the scripts are read.
         let mut executables = vec![bin.to_owned()];
+        // Paths that may be inside Kong's tree.
         let mut places = Vec::new();
         let mut next = 0;
         while let Some(file) = executables.get(next).cloned() {
@@ -103,6 +104,7 @@ impl Installation {
             .find_map(|manifest| manifest.shipped(dialect))
             .unwrap_or_default();
 
+        // A module comes with Kong if the rock that installed it does.
         // If several trees have a module, the most likely tree decides.
         let mut is_shipped_by_module = BTreeMap::new();
         for (module, rock) in manifests.iter().flat_map(|manifest| &manifest.owners) {

@@ -5,6 +5,15 @@
 //! 2. *Deploying* installs a staged release into a shared LuaRocks tree, if its method names one.
 //!    That happens only when the release is enabled, because the tree may be on Kong's Lua path.
 //!
+//! The release's *method* decides what the slot holds:
+//!
+//! | Method | Content of the slot |
+//! |---|---|
+//! | `Store` | The unpacked files |
+//! | `Luarocks` without a tree | A private tree, which LuaRocks fills |
+//! | `Luarocks` with a shared tree | The unpacked files, to deploy later |
+//! | `Path` | Only the location of files that the user has put on the node |
+//!
 //! A slot's *note* is its metadata file. *Extras* are a release's modules outside the plugin's own
 //! directory.
 
@@ -124,6 +133,7 @@ fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> i
     let plugin_dir = target.parent().unwrap_or(Path::new("/"));
     make_dirs(plugin_dir)?;
     let method_dir = plugin_dir.parent().unwrap_or(plugin_dir);
+    // `write_all_new` has synced its files. Those that LuaRocks wrote still need a sync.
     if unpacks_files {
         sync_dirs(draft, Some(method_dir))?;
     } else {
@@ -173,6 +183,7 @@ impl Packages {
             move || read_checked_package(&plugin, &release, &artifact)
         })
         .await?;
+        // A warning about files that an earlier removal has left no longer applies.
         self.set_notice(plugin, None);
 
         // Keep an intact slot, and replace a damaged one.
@@ -266,6 +277,7 @@ impl Packages {
                     extras,
                     ..self.tree(plugin, Path::new(tree))
                 };
+                // Only check that deploying will be possible.
                 tree.check(&work_dir, package).await?;
             }
             Method::Path { dir } => {

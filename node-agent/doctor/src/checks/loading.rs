@@ -4,6 +4,9 @@
 //! The main evidence is a *scratch Kong*: a second one in a temporary prefix, which was started
 //! with that list. If none could run, the check only looks for missing files. A plugin is *in use*
 //! if one of Kong's plugin entities refers to it.
+//!
+//! The [`Origin`] says where the running Kong took its settings from: this kong.conf, another file,
+//! or environment variables.
 
 use std::collections::BTreeSet;
 
@@ -18,15 +21,14 @@ use crate::origin::{Origin, origin};
 use crate::{Facts, Finding, LUA_READ_ERROR, Repair, Severity};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = facts
-        .load_failures
-        .iter()
-        .flatten()
-        .map(|load_failure| report_load_failure(facts, load_failure))
-        .collect();
-    if facts.load_failures.is_none() {
-        findings.extend(find_missing_plugins(facts));
-    }
+    let mut findings: Vec<Finding> = match &facts.load_failures {
+        Some(load_failures) => load_failures
+            .iter()
+            .map(|load_failure| report_load_failure(facts, load_failure))
+            .collect(),
+        // No scratch Kong could run.
+        None => find_missing_plugins(facts),
+    };
     findings.extend(facts.untested_reason.as_ref().map(report_untested));
     findings.extend(check_used_plugins(facts));
     findings.extend(check_declarative_config(facts));
@@ -184,12 +186,17 @@ fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> 
 /// Whether the running Kong loaded the plugin although the scratch Kong could not: `init_worker`
 /// may need the database, which a scratch Kong does not have.
 fn fails_only_in_scratch(facts: &Facts, code: &Code) -> bool {
-    matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN)
-        && facts.database.is_used
-        && facts.is_running()
-        && facts.root().is_some()
-        && facts.log.worker_init.is_none()
-        && origin(facts) == Origin::Conf
+    let may_need_database =
+        matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN) && facts.database.is_used;
+    let has_admin_api_answered = facts.root().is_some();
+    let is_healthy = facts.is_running() && has_admin_api_answered && !has_worker_init_error(facts);
+    // The running Kong is evidence only if it has the same settings as the scratch Kong.
+    may_need_database && is_healthy && origin(facts) == Origin::Conf
+}
+
+/// Whether the log of the node's Kong shows an error in the `init_worker` phase.
+fn has_worker_init_error(facts: &Facts) -> bool {
+    facts.log.worker_init.is_some()
 }
 
 /// Offers to remove the name from the list, unless the plugin is in use or that is unknown.
@@ -212,8 +219,8 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
         remove: vec![name.to_owned()],
     };
     // Ask first if healthy workers still run the plugin, if it may be in use, or if the
-    // node may have it after all.
-    let is_serving = facts.is_loaded(name) && facts.log.worker_init.is_none();
+    // node may have it after all, as Lua files or in a plugin server.
+    let is_serving = facts.is_loaded(name) && !has_worker_init_error(facts);
     let is_use_unknown = used.is_none() && facts.is_running();
     let may_be_installed =
         facts.plugins.get(name).is_some_and(PluginFiles::may_exist) || facts.servers.are_used;
@@ -272,6 +279,7 @@ fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     };
     let lists_bundled = listed.iter().any(|name| facts.dialect.bundles(name));
+    // The answer to `GET /`, if it shows the running Kong's list.
     let root = facts
         .root()
         .filter(|root| root.configured_plugins.is_some());

@@ -3,6 +3,9 @@
 //! A *reference* is an id, a username or a custom id. The search has three stages: read pages while
 //! that is cheaper, look up the remaining references one by one, and scan all consumers only for a
 //! reference that a lookup cannot express.
+//!
+//! `custom_id=X` means a custom id. A bare `X` means one only if no consumer has that
+//! username.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +29,8 @@ struct Search {
 }
 
 impl Search {
-    /// Keeps the consumer in `row` if an unresolved reference may mean it.
+    /// Keeps the consumer in `row` if an unresolved reference may mean it. The references that
+    /// certainly mean it become resolved.
     fn consider(&mut self, row: &Value) {
         let Ok(consumer) = Object::deserialize(row) else {
             return;
@@ -68,9 +72,9 @@ impl AdminApi {
         };
 
         // Read pages until they have cost as much as looking up the rest would.
-        let mut pages = 1;
+        let mut page_number = 1;
         let mut offset = String::new();
-        while pages * LOOKUPS_PER_PAGE < search.unresolved.len() {
+        while page_number * LOOKUPS_PER_PAGE < search.unresolved.len() {
             let page = self
                 .get_json(&format!("{path}?size={PAGE_SIZE}{offset}"))
                 .await?;
@@ -80,7 +84,7 @@ impl AdminApi {
             let Some(next) = page["offset"].as_str() else {
                 return Ok(search.found.into_values().collect());
             };
-            pages += 1;
+            page_number += 1;
             offset = format!("&offset={}", percent_encode(next));
         }
 
@@ -134,5 +138,8 @@ fn needs_full_scan(reference: &str) -> bool {
 
 /// Whether the text reaches Kong unchanged as a part of a path.
 fn is_safe_in_path(reference: &str) -> bool {
-    !reference.contains(['/', '%', '+']) && !reference.trim_matches('.').is_empty()
+    let has_special_character = reference.contains(['/', '%', '+']);
+    // In a path, `.` and `..` name directories.
+    let is_only_dots = reference.chars().all(|c| c == '.');
+    !has_special_character && !is_only_dots
 }

@@ -1,4 +1,5 @@
-//! Runs `kong migrations` for the plugins of a plan, and for nothing else.
+//! Runs `kong migrations` for the plugins that the caller names (the *planned* ones), and no
+//! others.
 //!
 //! Kong's command takes no names: it migrates its core and every listed plugin. So it gets a list
 //! of only the planned plugins, and does not run while Kong has migrations of its own left.
@@ -141,9 +142,10 @@ impl Migrations<'_> {
 
             record_unfinished()?;
             let output = self.run("up", &self.environment_for_planned()).await?;
-            // Another node may have run them since the list was made.
-            let is_overtaken = output.error_message().contains("has pending migrations");
-            if !(output.succeeded() || is_overtaken) || Instant::now() > deadline {
+            // Kong rejects `up` with this message if another node has run it since `list`.
+            let has_run_elsewhere = output.error_message().contains("has pending migrations");
+            let has_run = output.succeeded() || has_run_elsewhere;
+            if !has_run || Instant::now() > deadline {
                 return Err(command_failure(&output));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -164,7 +166,8 @@ impl Migrations<'_> {
         self.ensure_kong_is_migrated(&due)?;
         let output = self.run("finish", &self.environment_for_planned()).await?;
         if output.succeeded() {
-            Ok(!output.stdout.contains("another node"))
+            let is_locked = output.stdout.contains("another node");
+            Ok(!is_locked)
         } else {
             Err(command_failure(&output))
         }
@@ -188,6 +191,7 @@ impl Migrations<'_> {
         let due = DueMigrations::parse(&output.stdout);
         match output.code {
             Some(0) => Ok(due),
+            // If these codes come with an empty list, kctl has not understood the output.
             Some(EXIT_PENDING | EXIT_NEW) if due != DueMigrations::default() => Ok(due),
             _ => Err(command_failure(&output)),
         }

@@ -98,13 +98,17 @@ fn strip_core_position(text: &str) -> Option<&str> {
         .then_some(rest)
 }
 
+/// Whether a line only lists a path that Lua searched, or reports progress or a warning.
 fn is_noise(line: &str) -> bool {
+    // "Kong started" or "Kong stopped".
+    let is_start_or_stop = line.starts_with("Kong st");
+    let starts_with_year = line.starts_with("20");
     line.is_empty()
         || line.starts_with("no field package.preload")
         || line.starts_with("no file '")
         || line.starts_with("prefix directory ")
-        || line.starts_with("Kong st")
-        || (line.contains("[warn]") && line.starts_with("20"))
+        || is_start_or_stop
+        || (starts_with_year && line.contains("[warn]"))
 }
 
 /// The error code for a list of plugins that does not load, from Kong's message; `fallback` for

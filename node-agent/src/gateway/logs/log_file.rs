@@ -97,7 +97,7 @@ impl LogFile {
     pub fn skip(&mut self, keep: u64) -> u64 {
         let mut total = 0;
         for cursor in self.refresh_cursors() {
-            let skipped = cursor.unread_bytes().saturating_sub(keep);
+            let skipped = cursor.refresh_unread_bytes().saturating_sub(keep);
             cursor.offset += skipped;
             total += skipped;
         }
@@ -108,7 +108,7 @@ impl LogFile {
     fn refresh_cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
         // Close a rotated file once it is deleted and fully read, to free its disk space.
         self.rotated.take_if(|old| {
-            old.unread_bytes() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0)
+            old.refresh_unread_bytes() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0)
         });
 
         let current_id = self.current.as_ref().map(|cursor| cursor.id);
@@ -124,17 +124,19 @@ impl LogFile {
 /// The file of the log that a setting names; `None` if Kong's master may not read it.
 pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
     let path = supervised::readable_log_path(prefix.join(name));
+    // In a container, kctl copies Kong's standard streams into files of its own.
     if supervised::is_copy(&path) {
         return Some(path);
     }
     let Some(tree) = ProcessTree::of(prefix) else {
         return Some(path);
     };
-    if tree.rights.user != 0 {
+    let is_master_root = tree.rights.user == 0;
+    if !is_master_root {
         return Some(path).filter(|path| !tree.rights.is_denied(path));
     }
-    // A master that runs as root follows a link of Kong's user to any file. Return the link's
-    // target, which is the file that Kong writes.
+    // The agent follows another user's link only to a file that this user may read. A master that
+    // runs as root follows it to any file. So return the link's target, which Kong writes.
     match Place::resolve(&path) {
         Ok(place) if place.has_foreign_link() => Some(place.real_path()),
         _ => Some(path),
@@ -148,6 +150,7 @@ pub fn file_id(path: &Path) -> Option<FileId> {
         .map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
+/// An open file, with the position up to which it was read.
 #[derive(Debug)]
 struct Cursor {
     file: File,
@@ -166,21 +169,22 @@ impl Cursor {
         })
     }
 
-    fn unread_bytes(&mut self) -> u64 {
+    /// Returns how many bytes are left to read. Rewinds first if the file was truncated.
+    fn refresh_unread_bytes(&mut self) -> u64 {
         let length = self
             .file
             .metadata()
             .map_or(self.offset, |metadata| metadata.len());
         if length < self.offset {
-            // Emptied in place.
             self.offset = 0;
         }
         length - self.offset
     }
 
+    /// Appends the whole lines among the next `limit` bytes to `text`.
     fn read(&mut self, limit: u64, text: &mut Vec<u8>) {
         let begin = text.len();
-        let unread = self.unread_bytes();
+        let unread = self.refresh_unread_bytes();
         if unread == 0 || self.file.seek(SeekFrom::Start(self.offset)).is_err() {
             return;
         }
@@ -190,7 +194,8 @@ impl Cursor {
             .read_to_end(text)
             .is_ok_and(|count| count as u64 == limit);
 
-        // An unfinished line waits until it is complete, unless it is longer than the limit.
+        // Leave an unfinished line for the next call. If one line fills the whole limit, skip these
+        // bytes, or the cursor would never advance.
         let complete_bytes = text[begin..]
             .iter()
             .rposition(|b| *b == b'\n')

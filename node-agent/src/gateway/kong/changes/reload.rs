@@ -82,16 +82,16 @@ impl Kong {
         let prepared = self.read_prepared().map_err(NotSent)?;
         let tree = self.running_processes().map_err(NotSent)?;
 
-        // Stop here if the database is down and Kong would not notice: before Kong 3, `kong reload`
-        // does not check it, and a restart would leave Kong down.
+        // Do not go on while the database is down. Since Kong 3, `kong reload` checks that itself.
+        // An older one does not, and a restart would leave Kong down.
         if let Some(outage) = self.confirm_outage().await
             && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
         {
             return Err(NotSent(outage));
         }
 
-        // Ask this first, because recording the reload forgets the last proof.
-        let ends_a_release = self.state_file.snapshot().ends_a_release(wanted);
+        // Compare with the last proof now, because `record_baseline` deletes it.
+        let unloads_a_release = self.state_file.snapshot().ends_a_release(wanted);
         let mut baseline = self
             .record_baseline(wanted, new_servers, cli, &prepared, tree)
             .await
@@ -107,7 +107,7 @@ impl Kong {
                 .map_err(Sent)?;
         } else {
             // Broken workers, or the release that is being replaced, may be harming clients.
-            let is_urgent = baseline.has_broken_workers || ends_a_release;
+            let is_urgent = baseline.has_broken_workers || unloads_a_release;
             self.signal_master(cli, &prepared, environment, &baseline.tree, is_urgent)
                 .await?;
         }
@@ -154,6 +154,7 @@ impl Kong {
             .unless_unresponsive(prepared, self.recent_readiness(prepared))
             .await
             .flatten();
+        // Clear the cached readiness, so that the next check asks Kong again.
         *self.ready_at.lock() = None;
         let has_broken_workers = self.has_broken_workers();
 
@@ -247,9 +248,9 @@ impl Kong {
         tree: &ProcessTree,
         is_urgent: bool,
     ) -> bool {
-        if !is_urgent
-            && process::pid_file(self.prefix()).is_none_or(|(_, pid)| pid != tree.master.pid)
-        {
+        let has_valid_pid_file =
+            || process::pid_file(self.prefix()).is_some_and(|(_, pid)| pid == tree.master.pid);
+        if !is_urgent && !has_valid_pid_file() {
             return false;
         }
         if prepared.home() != ConfigHome::Database {
@@ -257,13 +258,15 @@ impl Kong {
             return prepared.dialect.version.major_minor() >= (3, 0);
         }
         // The agent can check the database only through one of Kong's APIs.
-        match self
+        let Some(api) = self
             .admin_api(prepared)
             .or_else(|| self.status_api(prepared))
-        {
-            Some(_) if self.database_outage.ongoing().is_some() => false,
-            Some(api) => is_urgent || api.check_database().await.is_ok(),
-            None => false,
+        else {
+            return false;
+        };
+        if self.database_outage.ongoing().is_some() {
+            return false;
         }
+        is_urgent || api.check_database().await.is_ok()
     }
 }

@@ -5,6 +5,9 @@
 //! that the configuration uses, Kong reports success and then serves no request. The
 //! configuration's hash stays the same, so the controller does not repair this. The cached
 //! configuration of a data plane survives a reload too.
+//!
+//! So the agent checks before and after each reload that these configurations use no dropped
+//! plugin. `prepared` is the settings that `kong prepare` last wrote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,6 +70,7 @@ impl Kong {
         let mut running = prepared
             .dialect
             .expand_bundled(&prepared.plugins().unwrap_or_default());
+        // During an unfinished edit of the list, Kong may run the old or the new names.
         running.extend(self.state_file.snapshot().unproven_names());
         &running - &prepared.dialect.expand_bundled(names)
     }
@@ -83,17 +87,7 @@ impl Kong {
         if_broken: IfBroken,
     ) -> Result<(), Failure> {
         let dropped = self.plugins_dropped_by(prepared, names);
-        let cached = &self.config_cache.names(self.prefix(), prepared) & &dropped;
-        if !cached.is_empty() {
-            let advice =
-                "delete it on the control plane, and see that this node is connected to it"
-                    .to_owned();
-            return Err(in_use_failure(
-                &cached,
-                "this data plane's cached configuration",
-                Some(advice),
-            ));
-        }
+        self.ensure_unused_by_data_plane(prepared, &dropped)?;
 
         if dropped.is_empty() || !self.is_posted(prepared) {
             return Ok(());
@@ -128,6 +122,25 @@ impl Kong {
                 Err(Failure::new(failure.code, message))
             }
         }
+    }
+
+    /// Fails if this node's cached data plane configuration uses one of the `dropped` plugins.
+    fn ensure_unused_by_data_plane(
+        &self,
+        prepared: &KongEnv,
+        dropped: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let cached = self.config_cache.names(self.prefix(), prepared);
+        let still_used: BTreeSet<String> = cached.intersection(dropped).cloned().collect();
+        if still_used.is_empty() {
+            return Ok(());
+        }
+        let advice = "delete it on the control plane, and see that this node is connected to it";
+        Err(in_use_failure(
+            &still_used,
+            "this data plane's cached configuration",
+            Some(advice.to_owned()),
+        ))
     }
 
     /// Checks after a reload that the configuration uses no removed plugin. The old workers may
@@ -197,11 +210,16 @@ impl Kong {
         }
         let api = self.admin_api(prepared)?;
         let mut cache = self.posted_cache.scan.lock().await;
-        let scan = match cache.take().filter(|scan| scan.plugins == *plugins) {
-            Some(scan) if scan.at.elapsed() < RESCAN_INTERVAL => scan,
-            previous => refresh_scan(previous, &api, plugins).await?,
-        };
-        Some(cache.insert(scan).advice.clone())
+        if let Some(scan) = cache.as_ref()
+            && scan.plugins == *plugins
+            && scan.at.elapsed() < RESCAN_INTERVAL
+        {
+            return Some(scan.advice.clone());
+        }
+
+        let previous = cache.take().filter(|scan| scan.plugins == *plugins);
+        *cache = refresh_scan(previous, &api, plugins).await;
+        cache.as_ref().map(|scan| scan.advice.clone())
     }
 }
 

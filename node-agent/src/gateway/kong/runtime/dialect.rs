@@ -1,8 +1,12 @@
 //! Detects which Kong the node has, and caches the result until its files or its master change.
 //!
-//! There are three levels, each cached with a *stamp*, a hash of the metadata of the files behind
-//! it: the version (`kong version`), the distribution (bundled plugins and Lua search path, from a
-//! second command), and the rocks and modules that Kong ships (read from its tree).
+//! | Cached value | Source | Out of date after a change of |
+//! |---|---|---|
+//! | Version | `kong version` | Kong's files, or its master process |
+//! | *Distribution*: bundled plugins, Lua search path | A second command | Kong's files |
+//! | *Shipped* rocks and modules | Kong's LuaRocks tree | Its rocks, or the distribution |
+//!
+//! A *stamp* is a hash of the metadata of files, which reveals such a change.
 //!
 //! The result is a [`Dialect`]: the file format, commands and bundled plugins of that Kong.
 
@@ -37,15 +41,24 @@ struct Stamped<T> {
 #[derive(Debug)]
 pub(crate) struct VersionAnswer {
     installation: Installation,
-    /// `None` after a later `kong version` failed.
+    /// `None` makes the next detection ask again: a later `kong version` has failed, or
+    /// [`Kong::warm_up`] has not got the distribution.
     stamp: Option<Stamp>,
     dialect: Dialect,
     distribution: Option<Stamped<Distribution>>,
     shipped: Option<Stamped<Arc<KongLibraries>>>,
 }
 
+impl VersionAnswer {
+    fn has_distribution_for(&self, stamp: Stamp) -> bool {
+        self.distribution
+            .as_ref()
+            .is_some_and(|cached| cached.stamp == stamp.files)
+    }
+}
+
 impl Kong {
-    /// The last dialect that was found; the newest one before the first answer.
+    /// The cached dialect. Before the first detection, it is that of the newest Kong.
     pub(crate) fn dialect(&self) -> Dialect {
         self.version_answer
             .lock()
@@ -71,41 +84,43 @@ impl Kong {
     pub(super) async fn redetect_version(&self) -> Result<Dialect, Failure> {
         let installation = Installation::of(&self.config.bin);
         let stamp = self.stamp(&installation);
-        let mut dialect = self
+        let dialect = self
             .run_version()
             .await
             .inspect_err(|_| self.invalidate_version())?;
 
-        // Asking for the distribution costs more, and it changes only with Kong's files.
-        let mut distribution = None;
-        let mut shipped = None;
+        let mut answer = VersionAnswer {
+            installation,
+            stamp: Some(stamp),
+            dialect,
+            distribution: None,
+            shipped: None,
+        };
+
+        // Asking for the distribution costs more, so reuse the previous one. It also stays if the
+        // query for a newer one fails.
         if let Some(previous) = &*self.version_answer.lock()
-            && previous.dialect.version == dialect.version
+            && previous.dialect.version == answer.dialect.version
         {
-            distribution = previous.distribution.clone();
-            shipped = previous.shipped.clone();
+            answer.distribution.clone_from(&previous.distribution);
+            answer.shipped.clone_from(&previous.shipped);
         }
-        let is_outdated = distribution
-            .as_ref()
-            .is_none_or(|cached| cached.stamp != stamp.files);
-        if is_outdated && let Some(value) = self.query_distribution(&dialect).await {
-            distribution = Some(Stamped {
+        if !answer.has_distribution_for(stamp)
+            && let Some(value) = self.query_distribution(&answer.dialect).await
+        {
+            answer.distribution = Some(Stamped {
                 stamp: stamp.files,
                 value,
             });
-            shipped = None;
+            // The shipped modules were found with the former search path.
+            answer.shipped = None;
         }
-        if let Some(distribution) = &distribution {
-            dialect.bundled = distribution.value.bundled.clone();
+        if let Some(distribution) = &answer.distribution {
+            answer.dialect.bundled = distribution.value.bundled.clone();
         }
 
-        *self.version_answer.lock() = Some(VersionAnswer {
-            installation,
-            stamp: Some(stamp),
-            dialect: dialect.clone(),
-            distribution,
-            shipped,
-        });
+        let dialect = answer.dialect.clone();
+        *self.version_answer.lock() = Some(answer);
         Ok(dialect)
     }
 
@@ -125,9 +140,11 @@ impl Kong {
         .await
     }
 
-    /// Fills the cache by running both commands concurrently, for an agent that a person waits for.
-    /// With `for_change`, it also begins to render the settings, as the first change would. Errors
-    /// are ignored; they show when the agent asks again.
+    /// Fills the cache by asking for the version and the distribution concurrently, so that a
+    /// command with `--local` starts faster. Ignores errors; they show when the agent asks again.
+    ///
+    /// If the command changes plugins (`for_change`), this also starts to render Kong's settings in
+    /// the background, because the change will need them.
     pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
         let installation = Installation::of(&self.config.bin);
         // The version is not known yet, so ask for the distribution as if Kong were the newest.

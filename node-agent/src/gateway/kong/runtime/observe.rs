@@ -8,6 +8,8 @@
 //! 3. The nginx processes.
 //! 4. The *prepared* configuration: what `kong prepare` last wrote, and the next reload loads.
 //! 5. The running Kong: its APIs (`apis.rs`), its old workers and its plugin servers.
+//! 6. An upgrade: whether the Kong on the disk differs from the running one.
+//! 7. In Kong's hybrid mode, the state of the data planes.
 //!
 //! A source that fails does not stop the others. The first failure becomes the observation's
 //! `trouble`, and lesser problems become warnings. The observation's `facts` are the part that the
@@ -21,7 +23,7 @@ use std::sync::atomic::Ordering;
 use kctl_conf_editor::dialect::{Dialect, KongVersion, PreflightSupport};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Architecture, Failure, KongFacts, KongState, PostedConfig};
+use kctl_shared::spec::{Architecture, Failure, KongState, PostedConfig};
 
 use crate::gateway::KongObservation;
 use crate::gateway::admin_api::listen::{Listener, Server};
@@ -33,7 +35,8 @@ use crate::gateway::process::{
 };
 use crate::gateway::scratch::memory;
 
-/// A change needs memory for its own worker set, and for that of its rollback.
+/// Each reload starts a new *set* of workers, while the old ones finish their requests. A change
+/// needs memory for its own set, and for that of its rollback.
 const WORKER_SETS_PER_CHANGE: u64 = 2;
 
 /// Warnings about what this Kong cannot do. `restarts` says whether it restarts for every change.
@@ -76,6 +79,12 @@ fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, observation: &mut
     }
 }
 
+/// Whether Kong has an Admin API, but its loaded plugins are unknown. Its running version then
+/// stays unknown too, instead of being inferred.
+fn has_admin_api_failed(observation: &KongObservation) -> bool {
+    observation.facts.has_admin_api && observation.loaded.is_none()
+}
+
 impl Kong {
     /// Reads all sources. Changes nothing in Kong.
     pub(super) async fn build_observation(&self) -> KongObservation {
@@ -97,13 +106,24 @@ impl Kong {
         let tree = ProcessTree::of(self.prefix());
         self.observe_processes(tree.as_ref(), &mut observation);
 
-        let has_observed_running = self
-            .observe_prepared_and_running(tree.as_ref(), &mut observation)
-            .await;
-        // If Kong has not reported its version, infer it. The exception is an Admin API whose
-        // failure has left the loaded plugins unknown too.
-        let has_admin_api_failed = observation.facts.has_admin_api && observation.loaded.is_none();
-        let must_infer_version = has_observed_running && !has_admin_api_failed;
+        let mut may_infer_version = false;
+        match self.read_prepared() {
+            Ok(prepared) => {
+                self.observe_prepared(&prepared, &mut observation);
+                // A Kong that is down or suspended does not answer, and waiting would block the
+                // agent.
+                if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
+                    self.observe_running(&prepared, tree, &mut observation)
+                        .await;
+                    may_infer_version = !has_admin_api_failed(&observation);
+                } else {
+                    self.database_outage.end();
+                }
+            }
+            Err(failure) => {
+                observation.trouble.get_or_insert(failure);
+            }
+        }
 
         if tree.is_some()
             && let Some(names) = &observation.prepared_plugins
@@ -120,36 +140,11 @@ impl Kong {
         self.observe_upgrade(
             tree.as_ref(),
             installed_version,
-            must_infer_version,
+            may_infer_version,
             &mut observation,
         );
         self.observe_planes(&mut observation).await;
         observation
-    }
-
-    /// Observes the prepared configuration, and then the running Kong. Returns whether both were
-    /// there to observe.
-    async fn observe_prepared_and_running(
-        &self,
-        tree: Option<&ProcessTree>,
-        observation: &mut KongObservation,
-    ) -> bool {
-        let prepared = match self.read_prepared() {
-            Ok(prepared) => prepared,
-            Err(failure) => {
-                observation.trouble.get_or_insert(failure);
-                return false;
-            }
-        };
-        self.observe_prepared(&prepared, observation);
-
-        // A Kong that is down or stopped does not answer, and waiting would block the agent.
-        let Some(tree) = tree.filter(|tree| !tree.stopped) else {
-            self.database_outage.end();
-            return false;
-        };
-        self.observe_running(&prepared, tree, observation).await;
-        true
     }
 
     /// Records the installed Kong's dialect and libraries. Returns its version, if it is known.
@@ -283,9 +278,13 @@ impl Kong {
 
     /// Records whether to warn that Kong's start command is not visible. Only the first change on a
     /// node warns.
-    pub(crate) fn record_start_visibility(&self, is_first: bool, tree: Option<&ProcessTree>) {
+    pub(crate) fn record_start_visibility(
+        &self,
+        is_first_change: bool,
+        tree: Option<&ProcessTree>,
+    ) {
         self.start_unseen.store(
-            is_first && !start_command::is_visible(self.prefix(), tree),
+            is_first_change && !start_command::is_visible(self.prefix(), tree),
             Ordering::Relaxed,
         );
     }
@@ -332,19 +331,17 @@ impl Kong {
 
         let listener = prepared.listener(Server::Admin);
         let facts = &mut observation.facts;
-        *facts = KongFacts {
-            has_admin_api: listener != Listener::Off,
-            database: prepared.database().to_owned(),
-            datastore: prepared.datastore_hash(),
-            propagation_ms: prepared.propagation_ms(),
-            poll_ms: prepared.poll_ms(),
-            rebuild_ms: prepared.rebuild_ms(),
-            role: prepared.role(),
-            cluster: prepared.cluster_hash(),
-            plane: prepared.plane_id(self.prefix()),
-            posted: self.is_posted(prepared).then(PostedConfig::default),
-            ..std::mem::take(facts)
-        };
+        facts.has_admin_api = listener != Listener::Off;
+        facts.database = prepared.database().into();
+        facts.datastore = prepared.datastore_hash();
+        facts.propagation_ms = prepared.propagation_ms();
+        facts.poll_ms = prepared.poll_ms();
+        facts.rebuild_ms = prepared.rebuild_ms();
+        facts.role = prepared.role();
+        facts.cluster = prepared.cluster_hash();
+        facts.plane = prepared.plane_id(self.prefix());
+        // Mark a Kong that is configured through `POST /config`. `observe_apis` adds the details.
+        facts.posted = self.is_posted(prepared).then(PostedConfig::default);
     }
 
     /// On a node without a database, takes the plugins in use from its declarative file.

@@ -2,6 +2,9 @@
 //!
 //! A reload may change the logs, their format and the plugins' files, so the sampler sets up its
 //! sources again whenever the serving workers change.
+//!
+//! A *sample* has the responses, Lua errors and crashes since the last one. In all functions,
+//! `prepared` is the settings that `kong prepare` wrote, and `master` is the pid of nginx's master.
 
 use std::fs;
 use std::path::Path;
@@ -72,8 +75,7 @@ impl Sampler {
     /// Opens the logs that `prepared` names. Logs that are already open keep their position.
     pub(super) fn open_logs(&mut self, prefix: &Path, prepared: &KongEnv, master: i32) {
         let paths = LogPaths::new(prefix, prepared, master);
-        let mut open_logs = std::mem::take(&mut self.error_logs);
-        open_logs.extend(self.access_log.take().map(|log| log.file));
+        let mut open_logs = self.take_open_logs();
 
         self.error_logs = paths
             .proxy_errors
@@ -83,11 +85,8 @@ impl Sampler {
         self.verified_log_files = None;
 
         // Only the first sample reads earlier requests.
-        let history_bytes = if self.worker_set.is_none() {
-            CHUNK_BYTES
-        } else {
-            0
-        };
+        let is_first_sample = self.worker_set.is_none();
+        let history_bytes = if is_first_sample { CHUNK_BYTES } else { 0 };
         let file = reuse_or_open(&mut open_logs, &paths.proxy_access, history_bytes);
 
         // The setting is `PATH [FORMAT [OPTION…]]`. An option could delay or leave out lines.
@@ -97,10 +96,18 @@ impl Sampler {
             .split_whitespace();
         let format_name = setting.nth(1);
         let has_options = setting.next().is_some();
+        // nginx must have the file open, because a custom template may log elsewhere.
         if has_proxy(prepared) && !has_options && is_written(&file, master) {
             let reader = LineReader::new(prefix, format_name, paths.is_shared(&file));
             self.access_log = Some(AccessLog { file, reader });
         }
+    }
+
+    /// Removes all log files from the sampler, so that the caller can reuse or close them.
+    fn take_open_logs(&mut self) -> Vec<LogFile> {
+        let mut logs = std::mem::take(&mut self.error_logs);
+        logs.extend(self.access_log.take().map(|log| log.file));
+        logs
     }
 
     /// Watches the servers that `prepared` names. Those already watched keep their count of exits.
@@ -198,11 +205,13 @@ impl Sampler {
         let mut new_exits = Vec::new();
         for WatchedServer { server, exit_count } in &mut self.servers {
             let exits = server.exits();
-            let is_new = match exit_count.replace(exits.count) {
+            let is_new = match *exit_count {
                 Some(previous_count) => exits.count > previous_count,
-                // The first sample of a server has only the time to go by.
+                // The server has no earlier count. Its exit is new if it is recent, and happened
+                // under the current settings.
                 None => exits.at >= since,
             };
+            *exit_count = Some(exits.count);
             if is_new {
                 new_exits.push(ServerExit {
                     plugin: server.plugin.clone(),

@@ -3,6 +3,10 @@
 //! The Admin API tells the version, the loaded plugins and those in use (`GET /`). The Status API
 //! tells whether Kong is ready. A node may lack either API, and neither is asked while Kong's
 //! database is down. If Kong cannot tell the loaded plugins for these reasons, they are inferred.
+//!
+//! `prepared` is the settings that `kong prepare` last wrote. The *proof* is the agent's record of
+//! the plugins that it verified after its last reload. An observation's `trouble` is its first
+//! failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -109,12 +113,15 @@ impl Kong {
         root: Option<Result<Root, Failure>>,
         observation: &mut KongObservation,
     ) {
+        // An outage of the database overrides any answer.
         let root = match self.database_outage.ongoing() {
             Some(outage) => Some(Err(outage)),
             None => root,
         };
         match root {
             Some(Ok(root)) => {
+                // Kong calls a plugin "available" if it is loaded, and "enabled" if it has a
+                // configuration.
                 observation.facts.version = root.version;
                 observation.facts.in_use = root
                     .enabled
@@ -157,8 +164,10 @@ impl Kong {
                 }
                 names.extend(proof.wanted.listed.keys().map(ToString::to_string));
             }
+            // Without a proof, trust the prepared list only if the workers started with it.
             None => check_workers_loaded(prepared, &tree).ok()?,
         }
+        // The plugins' versions stay unknown.
         Some(names.into_iter().map(|name| (name, None)).collect())
     }
 

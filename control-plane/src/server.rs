@@ -84,6 +84,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
 
     // Open Raft, and build the parts on top of it.
     let dialer = dialer(ports.network, config.insecure).with_keys(keys.clone());
+    // The founders form a new cluster. A member that joins an existing one has none.
     let founders = if config.join.is_some() {
         BTreeMap::new()
     } else {
@@ -157,8 +158,8 @@ struct Senders {
     holdings: watch::Sender<HoldingsByMember>,
 }
 
-/// Creates the parts above Raft, and checks that this member has a usable sealing key and
-/// certificate.
+/// Creates the parts above Raft. Checks that this member has a usable certificate and *sealing
+/// key*, with which the vault encrypts stored secrets.
 async fn build_api(
     config: &Arc<Config>,
     consensus: &Consensus,
@@ -309,7 +310,8 @@ fn spawn_cancellable_tasks(
         async move { data_dir::record_feature_levels(&dir, &consensus).await }
     });
 
-    // Membership.
+    // Membership. Some of these tasks stop the member by returning an error, if the other members
+    // reject or remove it.
     tasks.spawn_cancellable({
         let consensus = consensus.clone();
         async move { Err(consensus.wait_until_rejected().await) }
@@ -404,8 +406,8 @@ fn http_router(
     })
 }
 
-/// The acceptor asks the authorizer for each connection, because a running cluster can be
-/// encrypted.
+/// Creates an acceptor that decides for each connection whether it may be plain, because users can
+/// turn encryption on while the cluster runs.
 fn new_acceptor(
     listener: Box<dyn Listener>,
     alpn: Alpn,
@@ -435,8 +437,10 @@ async fn report_health(
             Some(_) => ServingStatus::Serving,
             None => ServingStatus::NotServing,
         };
+        // In gRPC, the empty service name stands for the whole server.
         health.set_service_status("", status).await;
         if leadership.changed().await.is_err() {
+            // Do not end this task, because that would stop the member.
             return std::future::pending().await;
         }
     }

@@ -28,7 +28,8 @@ use crate::views::ViewSources;
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// A view of thousands of nodes takes long to make. The pause after it is this many times as long.
 const PAUSE_FACTOR: u32 = 10;
-/// Longest wait for a change. No event announces that a silent node has become suspect.
+/// Longest wait for a change. The view also changes without any event, when a node has been silent
+/// for too long.
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -91,6 +92,7 @@ impl StatusPublisher {
     fn member_views(&self, leader: Option<u64>, holdings: &HoldingsByMember) -> Vec<MemberView> {
         let me = self.consensus.id();
         let applied = self.consensus.applied_index();
+        // The replicated state has the members that users asked for. Raft's configuration follows.
         let wanted = self.consensus.with_state(|state| state.members.clone());
         let actual = self.consensus.members();
 

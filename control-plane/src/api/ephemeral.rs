@@ -4,6 +4,9 @@
 //!   them, so that a Kong can start while the cluster has no quorum.
 //! - `ReportFailedStart` records that Kong did not start with these plugins.
 //! - `Goodbye` removes the node.
+//!
+//! The *nonce* is the random id of an agent's installation. On an ephemeral node, it also names the
+//! group.
 
 use futures_util::StreamExt as _;
 use kctl_net::tls::Token;
@@ -211,6 +214,7 @@ impl Api {
     ) -> Result<SpecForBoot, Fault> {
         let node = NodeId::parse(&request.node)?;
         let group = GroupName::parse(&request.group)?;
+        // This request does not number the agent's start, so `boot` is a placeholder.
         let start = AgentStart {
             nonce: request.install_nonce.clone(),
             boot: 0,

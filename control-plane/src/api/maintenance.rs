@@ -1,5 +1,8 @@
-//! The gRPC service for groups and their settings, and the steps that the node service shares for
-//! holds, drains, decommissions and approvals.
+//! The gRPC service for groups and their settings. This file also has helpers for the services that
+//! change nodes and admit agents.
+//!
+//! A *hold* keeps a node or a group from changing. A *window* is a time in which changes are
+//! allowed.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -37,7 +40,7 @@ pub(super) fn approval_required(node: &NodeId, reason: RejectReason) -> Fault {
 }
 
 impl Api {
-    /// Why an agent is not accepted as the registered agent of its node, if so.
+    /// Returns why a connecting agent needs a user's approval; `None` if it may speak for the node.
     pub(super) fn reject_reason(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(node);
         let last_reported_generation = self.inventory.observed_generation(node);
@@ -135,7 +138,9 @@ fn parse_windows(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, F
         )
         .hint("kctl group set --help"));
     }
-    if !request.no_windows && request.windows.is_empty() {
+    // `no_windows` sets the empty list. Without that flag, an empty list means "unchanged".
+    let sets_windows = request.no_windows || !request.windows.is_empty();
+    if !sets_windows {
         return Ok(None);
     }
     let windows = request
@@ -181,7 +186,8 @@ fn parse_signers(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, F
         );
         return Err(invalid_setting(message));
     }
-    if !request.no_signers && request.signers.is_empty() {
+    let sets_signers = request.no_signers || !request.signers.is_empty();
+    if !sets_signers {
         return Ok(None);
     }
     ensure_role(Role::Admin, "changing who may sign plugins")?;
@@ -232,6 +238,8 @@ impl GroupService for Api {
         self.publisher.view(view)?;
         self.check_secret_fields(&group, &request.secret_fields)
             .await?;
+        // `own_config` lets kctl edit the nodes' declarative files. A Kong that gets its
+        // configuration through `POST /config` has no such file.
         if request.own_config == Some(true) {
             self.publisher
                 .view(|sources| crate::admission::configs::ensure_not_posted(sources, &group))?;

@@ -25,7 +25,9 @@ impl Api {
         dry_run: bool,
     ) -> Result<v1::OperationAccepted, Fault> {
         match decision {
+            // The cluster is in the requested state already, so the response has no operation.
             Decision::Satisfied => Ok(v1::OperationAccepted::default()),
+            // The client has repeated a request that started this operation.
             Decision::Known(id) => self
                 .publisher
                 .view(|sources| started_response(sources, &id, String::new())),
@@ -38,17 +40,18 @@ impl Api {
         &self,
         operation: Box<Operation>,
     ) -> Result<v1::OperationAccepted, Fault> {
-        // A dry run uploads neither a release nor its signature. Without them, `apply` would reject
-        // the operation, so it is not tried.
+        // The client uploads neither a release nor its signature in a dry run. The state machine
+        // rejects an operation without them, so try it only if the cluster has both already.
         let Operation {
             group,
             plugin,
             release,
             ..
         } = &*operation;
+        let no_new_signature = "";
         let is_uploaded = self.publisher.view(|sources| {
             sources.state.releases.contains_key(release)
-                && ensure_signed(sources.state, group, plugin, release, "").is_ok()
+                && ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok()
         });
         if is_uploaded {
             let command = Command::StartOperation {
@@ -70,6 +73,7 @@ impl Api {
         let note = self.follow_up_note(&operation).await;
         let proposed_id = operation.id.clone();
         let events = self.propose(Command::StartOperation { operation }).await?;
+        // If the state machine recognizes a retry, the event has the id from the first try.
         let started_id = events.into_iter().find_map(|event| match event {
             Event::OperationStarted { operation } => Some(operation),
             _ => None,
@@ -115,10 +119,11 @@ impl PluginService for Api {
             .publisher
             .view(|sources| admission::install(sources, &request))?;
 
-        // Some warnings apply only to plugins in Go. A dry run uploads no release from which the
-        // language could be read, but only a request for a plugin in Go names architectures.
+        // The response takes its warnings from the stored release, which a dry run may lack. So
+        // compute the warning for a plugin in Go here. Only such a plugin has architectures.
+        let is_in_go = !request.architectures.is_empty();
         let warning = match &decision {
-            Decision::Start(plan) if !request.architectures.is_empty() => self
+            Decision::Start(plan) if is_in_go => self
                 .publisher
                 .view(|sources| sources.warn_of_skipped_plugin(plan, Runtime::Go)),
             _ => None,

@@ -4,6 +4,9 @@
 //! node keeps its installation and its group, and an older start never replaces a newer one. A node
 //! that joins takes part in its group's running operations.
 //!
+//! A decommissioned node leaves a *tombstone* in `state.gone`. Setting `state.generation` marks
+//! that the desired state (*spec*) of some node may have changed.
+//!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_shared::codes::Code;
@@ -28,9 +31,9 @@ pub fn plan_registration(
     boot: u64,
     kong: &KongFacts,
 ) -> Option<Command> {
-    let known = state.nodes.get(node);
-    let facts = NodeFacts::from_report(known, kong);
-    let is_unchanged = known.is_some_and(|record| {
+    let existing = state.nodes.get(node);
+    let facts = NodeFacts::from_report(existing, kong);
+    let is_unchanged = existing.is_some_and(|record| {
         &record.group == group
             && record.nonce == nonce
             && record.boot == boot
@@ -58,12 +61,12 @@ pub(super) fn register_node(
     validate_agent(state, &id, &group, &nonce, boot)?;
 
     // Compare with the former record before it is overwritten.
-    let known = state.nodes.get(&id);
-    let joined = known.is_none();
+    let existing = state.nodes.get(&id);
+    let joined = existing.is_none();
     let has_admin_api_changed =
-        known.is_some_and(|record| record.facts.has_admin_api != facts.has_admin_api);
-    // Nodes with an Admin API search for configurations of leftover plugins, so the specs may
-    // change.
+        existing.is_some_and(|record| record.facts.has_admin_api != facts.has_admin_api);
+    // A leftover is a removed plugin that some nodes still have. A spec asks a node with an Admin
+    // API to scan Kong for its configurations, so gaining or losing that API may change specs.
     let may_change_scanners = has_admin_api_changed
         && state
             .groups
@@ -86,6 +89,7 @@ pub(super) fn register_node(
 
     // Adjust running operations last, because a node's place in them depends on the facts that were
     // just stored.
+    // In a removal, the nodes with an Admin API unload the plugin first.
     if has_admin_api_changed {
         for operation in state.operations.values_mut() {
             if operation.kind == OperationKind::Remove && !operation.phase.has_ended() {
@@ -108,34 +112,37 @@ fn validate_agent(
     boot: u64,
 ) -> Result<(), Rejection> {
     ensure_not_decommissioned(state, id, nonce)?;
-    let known = state.nodes.get(id);
+    let existing = state.nodes.get(id);
 
-    // Only the nonce of an ephemeral node names a group. Such a node gets its record through
-    // `EphemeralChange::Arrive`.
-    let has_to_arrive =
-        nonce::group(nonce).is_some() && known.is_none_or(|record| record.silent_since().is_some());
-    if has_to_arrive && state.feature_level >= Level::THREE {
+    // An ephemeral node, such as a container, joins and returns only through the command
+    // `EphemeralChange::Arrive`. Such nodes exist since feature level 3, and only their nonces name
+    // a group.
+    let is_ephemeral = state.feature_level >= Level::THREE && nonce::group(nonce).is_some();
+    let is_unknown_or_silent = existing.is_none_or(|record| record.silent_since().is_some());
+    if is_ephemeral && is_unknown_or_silent {
         return Err(outdated(format!("the ephemeral node {id} has gone")));
     }
 
     // Check the installation first: the start numbers of two installations are not comparable.
-    if let Some(known) = known {
-        if known.nonce != nonce {
+    if let Some(existing) = existing {
+        if existing.nonce != nonce {
             return Err(node_id_in_use(id));
         }
-        check_group(id, known, group)?;
+        check_group(id, existing, group)?;
     }
 
-    let latest_boot = match known {
+    let lowest_allowed_boot = match existing {
         Some(record) => Some(record.boot),
-        // A decommissioned node may return from the start on that a person has approved.
+        // For a decommissioned node, `let_in` is the start that a user has approved again.
         None => state
             .gone
             .get(id)
             .filter(|tombstone| tombstone.nonce == nonce)
             .and_then(|tombstone| tombstone.let_in),
     };
-    if latest_boot.is_some_and(|latest| boot < latest) && !Mutant::NoIncarnationCheck.is_planted() {
+    if lowest_allowed_boot.is_some_and(|lowest| boot < lowest)
+        && !Mutant::NoIncarnationCheck.is_planted()
+    {
         let message = format!("a newer start of the agent of node {id} is already registered");
         return Err(outdated(message).hint("stop the older copy of the agent"));
     }
@@ -170,13 +177,17 @@ pub(super) fn node_id_in_use(id: &NodeId) -> Rejection {
     ))
 }
 
-pub(super) fn check_group(id: &NodeId, known: &Node, group: &GroupName) -> Result<(), Rejection> {
-    if known.group == *group {
+pub(super) fn check_group(
+    id: &NodeId,
+    existing: &Node,
+    group: &GroupName,
+) -> Result<(), Rejection> {
+    if existing.group == *group {
         return Ok(());
     }
     Err(Rejection::new(
         Code::WRONG_GROUPING,
-        format!("node {id} belongs to group {}, not {group}", known.group),
+        format!("node {id} belongs to group {}, not {group}", existing.group),
     )
     .hint("give the agent the group it was registered with"))
 }
@@ -193,7 +204,7 @@ pub(super) fn new_node(
     let group = state
         .groups
         .get_key_value(&group)
-        .map_or(group, |(known, _)| known.clone());
+        .map_or(group, |(existing, _)| existing.clone());
     Node {
         since: at.grant(),
         ..Node::new(group, nonce, boot, at.proposed_at, facts)
@@ -204,6 +215,7 @@ pub(super) fn new_node(
 pub(super) fn join(state: &mut ClusterState, id: &NodeId, group: &GroupName) {
     state.gone.remove(id);
     state.groups.entry(group.clone()).or_default();
+    // Operations leave out a node that is being decommissioned, or that is ephemeral and silent.
     if !state.is_staying(id) {
         return;
     }
@@ -216,8 +228,8 @@ pub(super) fn join(state: &mut ClusterState, id: &NodeId, group: &GroupName) {
     }
 }
 
-/// Allows the node's agent to move here from a cluster of `epoch`. The files on the node stay as
-/// they are.
+/// Allows the node's agent to move here from a cluster of `epoch`, the number that tells a restored
+/// cluster from its original. The files on the node do not change.
 pub(super) fn approve(
     state: &mut ClusterState,
     at: LogStamp,

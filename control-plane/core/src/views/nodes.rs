@@ -75,6 +75,7 @@ impl ViewSources<'_> {
             view.conditions
                 .extend(maintenance::leftover_conditions(self.state, id, self.fleet));
         }
+        // Two copies of the node's agent run.
         if self.fleet.is_cloned(id, self.now) {
             view.conditions.push(v1::Condition {
                 code: clones::CODE.into(),
@@ -144,6 +145,7 @@ impl ViewSources<'_> {
                 .clone_from(&report.status.kong.plugins_origin);
 
             // An older agent gets the spec without the fields that it does not know.
+            // Only agents up to feature level 2 do not announce their level.
             let newest = node_spec(self.state, id).at_level(report.level().unwrap_or(Level::TWO));
             view.has_newest_spec = report.status.spec_hash == newest.hash();
         }
@@ -203,6 +205,7 @@ fn node_plugin_view(
     status: &PluginStatus,
     liveness: Liveness,
 ) -> v1::NodePluginView {
+    // Show the release that Kong runs, else one whose files are on the node.
     let release = status.loaded.as_ref().or(status.staged.iter().next_back());
     let state = if matches!(liveness, Liveness::Lost | Liveness::Suspect) {
         StepWord::Unreachable

@@ -3,6 +3,9 @@
 //!
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
+//!
+//! An *entity* is a configuration of the plugin in Kong. A removal saves and deletes the entities,
+//! and its undo re-creates (*attaches*) them.
 
 use kctl_core::state::history::KEPT_REVISIONS;
 use kctl_core::state::operation::{OperationKind, Phase};
@@ -10,9 +13,13 @@ use kctl_core::state::operation::{OperationKind, Phase};
 use crate::people::ActionCounts;
 use crate::world::World;
 
+/// Every world of [`world_after_removal`] has at least this many nodes.
+const MIN_NODES: usize = 3;
+const CHAOS_ROUNDS: usize = 150;
+
 /// A world from which the plugin was removed, together with its two entities.
 fn world_after_removal(seed: u64) -> World {
-    let mut world = World::new(seed, 3 + (seed % 4) as usize);
+    let mut world = World::new(seed, MIN_NODES + (seed % 4) as usize);
     world.install("1.0.0");
     world.finish();
     world.create_entity();
@@ -29,9 +36,10 @@ fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
     let mut final_phases = std::collections::BTreeMap::<&str, usize>::new();
     for seed in 0..60 {
         let mut world = world_after_removal(seed);
+        // One artifact holds the copies of both entities.
         assert_eq!(world.state.saved_entities().len(), 1);
         world.undo();
-        world.run_chaos_with_interventions(150, 3, &mut ActionCounts::new());
+        world.run_chaos_with_interventions(CHAOS_ROUNDS, MIN_NODES, &mut ActionCounts::new());
         world.finish();
         *final_phases.entry(world.phase().as_str()).or_default() += 1;
         match world.phase() {
@@ -56,6 +64,7 @@ fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
             }
         }
     }
+    // Enough undos must survive the chaos, or the test would check only their failure.
     assert!(final_phases["Succeeded"] > 20, "{final_phases:?}");
 }
 
@@ -129,7 +138,9 @@ fn a_lower_version_needs_allow_downgrade() {
 
     assert_eq!(world.install_rejection("0.9.0").unwrap(), "DOWNGRADE");
     assert_eq!(world.install_rejection("1.0.0-rc.1").unwrap(), "DOWNGRADE");
+    // This helper installs with `--allow-downgrade`.
     assert_eq!(world.downgrade_rejection("0.9.0"), None);
+    // `-1` is the revision of a rock, not a pre-release.
     assert_eq!(world.install_rejection("1.0.0-1"), None);
 }
 

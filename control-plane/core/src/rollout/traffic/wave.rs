@@ -7,8 +7,12 @@
 //! A *wave* is a batch of nodes that load the release together. A node's *watch* is what its agent
 //! has counted since then: requests, Lua errors, and the user's test requests (*probes*).
 //!
-//! The log needs no command of its own for this. Harm becomes an ordinary failure of a node, and a
-//! passed check becomes part of the wave's summary.
+//! A node is *verified* once its agent has proved that Kong loaded the release. *Harm* is what the
+//! release then does to clients, such as errors, crashes or slow answers. It counts as an ordinary
+//! failure of the node. A wave ends at its *barrier*, the check that lets the next wave begin.
+//!
+//! A [`PlanningRound`] is the input for planning one operation: the state, the agents' reports and
+//! the time.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -40,13 +44,13 @@ pub(in crate::rollout) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> O
         return None;
     }
     let traffic = ReleaseTraffic::of_round(round);
-    fail_unproven_nodes(round, &traffic, step)
+    fail_unverified_nodes(round, &traffic, step)
         .or_else(|| fail_verified_nodes(round, &traffic, step))
         .or_else(|| fail_for_earlier_wave(round, &traffic))
 }
 
 /// Fails nodes whose workers crash or hang, without waiting for a proof that may never come.
-fn fail_unproven_nodes(
+fn fail_unverified_nodes(
     round: &PlanningRound<'_>,
     traffic: &ReleaseTraffic<'_>,
     wave: &Step,
@@ -62,6 +66,7 @@ fn fail_unproven_nodes(
     settle_command(round.state, round.operation, verdicts.collect())
 }
 
+/// Fails nodes of the current wave that had been verified, and now show harm or a failed probe.
 fn fail_verified_nodes(
     round: &PlanningRound<'_>,
     traffic: &ReleaseTraffic<'_>,
@@ -108,6 +113,7 @@ fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
     let notes = &operation.interventions.notes;
     notes.iter().any(|note| match &note.failure {
         Some(failure) => failure.node == *node && failure.code == *code,
+        // An older kctl recorded the failure only in the text of the reason.
         None => older_releases::is_pause_for(&note.reason, node, code),
     })
 }
@@ -133,6 +139,7 @@ fn find_failure(
 ) -> Option<Failure> {
     let watch = reported_watch(round, node, entry);
     if is_enforced(round) {
+        // On a verified node, every kind of harm counts.
         let harm = watch
             .and_then(|watch| find_new_error(round, watch))
             .or_else(|| traffic.find_failure(node, |_| true));
@@ -141,6 +148,7 @@ fn find_failure(
         }
     }
 
+    // A failed probe counts even if the policy only reports harm.
     let probe_failure = watch?.probe_failure.clone()?;
     Some(Failure::new(Code::PROBE_FAILED, probe_failure))
 }
@@ -177,8 +185,10 @@ pub(in crate::rollout) fn check_watches(
         .or_else(|| check_sibling_watches(round, step))
 }
 
-/// Returns the wait for a *sibling*, another operation that the same command started, while it is
-/// still watched or about to fail. Once one sibling has ended, none can roll back any more.
+/// Returns why the wave waits for a *sibling*, another operation that the same command started.
+///
+/// Siblings roll back together, which is impossible once one of them has ended. So the wave waits
+/// while a sibling is still watched or about to fail.
 fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
     if !is_watched_wave(round, step) {
         return None;
@@ -209,6 +219,7 @@ fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<Waiti
 /// Returns the wait for the first node of the wave whose watch is still open.
 fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
+    // A user can end the wait with `kctl operation promote`.
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
     if !is_watched_wave(round, wave) || operation.policy.traffic == TrafficCheck::Off || is_promoted
     {
@@ -243,8 +254,10 @@ fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
     let mut earlier_watches = passed_waves(round.operation)
         .flat_map(Step::verified_nodes)
         .filter_map(|(node, entry)| reported_watch(round, node, entry));
+    // `requests` is `None` if the agent cannot count them.
+    let may_have_had_requests = |watch: &Watch| watch.requests != Some(0);
     if round.operation.policy.traffic == TrafficCheck::Report
-        || earlier_watches.any(|watch| watch.requests != Some(0))
+        || earlier_watches.any(may_have_had_requests)
     {
         WatchLength::Brief
     } else {
@@ -318,7 +331,8 @@ pub(super) fn is_plugin_in_use(round: &PlanningRound<'_>) -> bool {
     // No node has reported a configuration. That is conclusive if an Admin API has answered, or if
     // no node had the plugin before.
     let is_new_plugin = operation.previous.is_none() && !operation.adopt;
-    !has_admin_api_answer && !is_new_plugin
+    let is_certainly_unused = has_admin_api_answer || is_new_plugin;
+    !is_certainly_unused
 }
 
 /// Whether the node reports that its Kong has configurations of the operation's plugin.
@@ -374,7 +388,8 @@ pub(super) fn passed_waves(operation: &Operation) -> impl Iterator<Item = &Step>
         .filter(|step| step.kind == StepKind::Enable && step.phase == StepPhase::Done)
 }
 
-/// The watch that the node's agent reports, if it answers the grant of `entry`.
+/// The watch that the node's agent reports for this step. The *grant* identifies the leader's order
+/// to the node, so a watch with another grant belongs to another change.
 pub(super) fn reported_watch<'a>(
     round: &PlanningRound<'a>,
     node: &NodeId,

@@ -1,5 +1,7 @@
 //! What happens to the [`World`] outside of kctl: faults of agents, Kongs and machines, changes
 //! that people make in Kong, and the clients' traffic.
+//!
+//! A parameter `n` is the number of a node. An *entity* is a configuration of the plugin in Kong.
 
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::state::maintenance::NodeChange;
@@ -13,6 +15,12 @@ use rand::RngExt as _;
 
 use super::agent::{Agent, Answers};
 use super::{Network, World, node, registration};
+
+/// Each kind of fault is drawn once in this many rounds, on average.
+const ROUNDS_PER_FAULT: i32 = 60;
+/// These two faults are rarer: once drawn, they happen only with this chance.
+const BROKEN_KONG_CHANCE: f64 = 0.2;
+const NEW_ENTITY_CHANCE: f64 = 0.3;
 
 /// The faults that [`World::run_chaos`] injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,13 +63,16 @@ impl World {
     /// Draws the fault of one round. Most rounds have none.
     fn draw_fault(&mut self) -> Option<Fault> {
         let is_removal = self.operation().kind == OperationKind::Remove;
-        match self.rng.random_range(0..60) {
+        match self.rng.random_range(0..ROUNDS_PER_FAULT) {
             0 => Some(Fault::FreezeOrThaw),
             1 => Some(Fault::AgentRestart),
             2 => Some(Fault::NewLeader),
-            3 if self.rng.random_bool(0.2) => Some(Fault::BrokenKong),
+            3 if self.rng.random_bool(BROKEN_KONG_CHANCE) => Some(Fault::BrokenKong),
             // Only a Kong that still runs the plugin accepts a configuration of it.
-            4 if is_removal && self.rng.random_bool(0.3) && self.count_loaded() > 0 => {
+            4 if is_removal
+                && self.rng.random_bool(NEW_ENTITY_CHANCE)
+                && self.count_loaded() > 0 =>
+            {
                 Some(Fault::NewEntity)
             }
             _ => None,
@@ -77,6 +88,7 @@ impl World {
                 agent.task = None;
             }
             Fault::NewLeader => {
+                // A new leader has no reports of the agents yet.
                 self.fleet = Fleet {
                     leader_since: self.now,
                     ..Fleet::default()
@@ -131,8 +143,8 @@ impl World {
         self.pending_failures.push(kind);
     }
 
-    /// Uses up a pending failure if the node acts in such a step. Returns the grant under which it
-    /// fails.
+    /// Uses up a failure from [`Self::fail_once_in`] if the node is working on a step of that kind.
+    /// Returns the *grant*, which identifies the leader's order that the node then fails.
     pub(super) fn take_pending_failure(&mut self, node: &NodeId, agent: &Agent) -> Option<Grant> {
         let operation = self.state.operations.get(&self.current)?;
         let grant = agent.plugin_spec()?.grant;

@@ -3,7 +3,8 @@
 //! The model has one plugin, so most facts are booleans that say whether a place has that plugin.
 //!
 //! A *spec* is the state that the leader wants on the node, and its *grant* identifies the decision
-//! behind it. An *entity* is a configuration of the plugin in Kong.
+//! behind it. An *entity* is a configuration of the plugin in Kong, and a *scan* is one pass of the
+//! agent over all entities. A [`Mask`] is a set of them, as bits.
 
 use crate::cluster::NO_GRANT;
 use crate::mask::Mask;
@@ -125,7 +126,8 @@ pub struct TaskReport {
     pub found: Mask,
     /// Consecutive complete scans with the wanted result: no entity, or every recorded id.
     pub clean_scans: u8,
-    /// Differs between consecutive scans. Used only for [`crate::setup::Mutant::FenceByArrival`].
+    /// Flips with each scan, so that consecutive reports differ. Only the planted bug
+    /// [`crate::setup::Mutant::FenceByArrival`] needs it.
     pub parity: bool,
 }
 

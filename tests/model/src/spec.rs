@@ -1,7 +1,15 @@
 //! The model's `node_spec`: computes the desired state of a node from the replicated state.
 //!
-//! A node is *dispatched* for a step when the leader gives it a *grant*. The *applier* is
-//! the one node that deletes and re-creates entities.
+//! The model has one plugin. A node is *dispatched* for a step when the leader gives it a *grant*,
+//! the number of that decision. *Entities* are the plugin's configurations in Kong, and the
+//! *applier* is the one node that deletes and re-creates them.
+//!
+//! | Operation | Steps | Steps of its rollback |
+//! |---|---|---|
+//! | Install | `Stage` the files, `Enable` | `Restore`, `Unstage` |
+//! | Removal | `Detach` the entities, `Disable`, `Purge` the files | `Restore`, `Reattach` |
+//!
+//! A [`Mutant`] is a planted bug that the model checker must find.
 
 use crate::cluster::{Cluster, Kind, NO_GRANT, Operation, Phase, StepKind, StepPhase};
 use crate::mask::Mask;
@@ -93,6 +101,7 @@ pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
                 spec.enabled = false;
             }
             StepKind::Restore => {
+                // Kong had the plugin before a removal, and lacked it before an install.
                 spec.enabled = operation.kind == Kind::Remove;
                 spec.staged = true;
             }
@@ -121,6 +130,7 @@ fn entity_task(operation: &Operation, node: usize) -> Option<Task> {
     let is_running = step.phase == StepPhase::Running;
     let has_work = match step.kind {
         StepKind::Reattach => is_running,
+        // Users may create entities again, so the applier goes on until files are being deleted.
         StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_irreversible(),
         _ => false,
     };

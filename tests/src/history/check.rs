@@ -111,52 +111,46 @@ pub fn check(history: &[Event]) -> Result<Verdict, String> {
 }
 
 fn pair_events(history: &[Event]) -> Result<Vec<Span>, String> {
-    let mut spans: Vec<Option<Span>> = Vec::new();
-    // For each process with a call in progress, the index of that call's span.
+    // The spans by the line of their begin.
+    let mut spans: BTreeMap<usize, Span> = BTreeMap::new();
+    // For each process with a call in progress, the line on which that call began.
     let mut open_calls: BTreeMap<u64, usize> = BTreeMap::new();
     // After a call with an unknown result, a process must make no further call.
     let mut retired_processes = HashSet::new();
     for (line, event) in history.iter().enumerate() {
-        let error = |what: &str| format!("line {}: process {} {what}", line + 1, event.process);
-        if let Kind::Invoke { call } = &event.kind {
-            if retired_processes.contains(&event.process)
-                || open_calls.insert(event.process, spans.len()).is_some()
-            {
-                return Err(error("has a call already"));
+        let process = event.process;
+        let error = |what: &str| format!("line {}: process {process} {what}", line + 1);
+        match (&event.kind, open_calls.remove(&process)) {
+            (Kind::Invoke { call }, None) if !retired_processes.contains(&process) => {
+                let span = Span {
+                    call: call.clone(),
+                    begin: line,
+                    end: None,
+                };
+                spans.insert(line, span);
+                open_calls.insert(process, line);
             }
-            spans.push(Some(Span {
-                call: call.clone(),
-                begin: line,
-                end: None,
-            }));
-            continue;
-        }
-        let index = open_calls
-            .remove(&event.process)
-            .ok_or_else(|| error("has no call"))?;
-        match &event.kind {
+            (Kind::Invoke { .. }, _) => return Err(error("has a call already")),
+            (_, None) => return Err(error("has no call")),
             // A failed call had no effect, so it has no place in the order.
-            Kind::Fail => spans[index] = None,
-            // The client never learnt the result, so the span keeps no end.
-            Kind::Info => {
-                retired_processes.insert(event.process);
+            (Kind::Fail, Some(begin)) => {
+                spans.remove(&begin);
             }
-            Kind::Ok { told } => {
-                if let Some(span) = &mut spans[index] {
+            // The client never learnt the result, so the span keeps no end.
+            (Kind::Info, Some(_)) => {
+                retired_processes.insert(process);
+            }
+            (Kind::Ok { told }, Some(begin)) => {
+                if let Some(span) = spans.get_mut(&begin) {
                     span.end = Some(End {
                         line,
                         result: told.clone(),
                     });
                 }
             }
-            Kind::Invoke { .. } => {}
         }
     }
-    Ok(spans
-        .into_iter()
-        .flatten()
-        .filter(Span::affects_order)
-        .collect())
+    Ok(spans.into_values().filter(Span::affects_order).collect())
 }
 
 /// The search identifies a call by its index in `spans`.
@@ -177,6 +171,8 @@ impl Search<'_> {
     /// Returns an order that explains all results, if there is one.
     fn run(&mut self) -> Option<Vec<usize>> {
         let mut unexplained_results = self.spans.iter().filter(|span| span.has_result()).count();
+        // `ordered_calls` is `order` as a set. The stack has a frame for the first state, and one
+        // more for each call in `order`.
         let mut order = Vec::new();
         let mut ordered_calls = HashSet::new();
         let mut stack = vec![SearchFrame {

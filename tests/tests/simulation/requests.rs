@@ -23,6 +23,8 @@ use super::control::group;
 pub const PLUGINS: [&str; 2] = ["alpha", "beta"];
 /// The major versions that random requests choose from.
 pub const VERSIONS: std::ops::RangeInclusive<u32> = 1..=3;
+/// Stands for the hash of a request's body, which tells a retry from a reused request id.
+const BODY_HASH: &str = "b";
 
 pub fn plugin(n: usize) -> PluginName {
     PluginName::parse(PLUGINS[n]).unwrap()
@@ -106,10 +108,14 @@ pub fn undo(
     let target_entry = if newest.is_removal() {
         newest
     } else {
-        history.iter().rev().nth(1)?
+        let previous = history.iter().rev().nth(1)?;
+        if previous.is_removal() {
+            // There is no release to return to.
+            return None;
+        }
+        previous
     };
-    let is_earlier_removal = target_entry.is_removal() && target_entry.number != newest.number;
-    if is_earlier_removal || !state.releases.contains_key(&target_entry.release) {
+    if !state.releases.contains_key(&target_entry.release) {
         return None;
     }
 
@@ -118,6 +124,7 @@ pub fn undo(
     if let Some(removal) = last_removal_with_entities(record, plugin) {
         operation.entities.clone_from(&removal.entities);
         operation.saved.clone_from(&removal.saved);
+        // This step re-creates the entities. It has neither a wave nor nodes of its own.
         operation.steps.push(Step::new(StepKind::Attach, 0, []));
     }
     Some(vec![Command::StartOperation {
@@ -184,13 +191,14 @@ pub fn abort(state: &ClusterState, serial: u64) -> Option<Command> {
         operation: operation.id.clone(),
         request: RequestKey {
             id: format!("request-{serial}"),
-            body: "b".into(),
+            body: BODY_HASH.into(),
         },
         reason: String::new(),
         what: Intervention::Abort { from, steps },
     })
 }
 
+/// The nodes that operations include: all but leaving ones, and silent ephemeral ones.
 fn staying_nodes(state: &ClusterState) -> Vec<NodeId> {
     state
         .staying_nodes_of(&group())
@@ -228,7 +236,7 @@ fn base_operation(plugin: &PluginName, options: &RequestOptions) -> Operation {
             ..Policy::default()
         },
         request_id: options.id.to_string(),
-        request_body: "b".into(),
+        request_body: BODY_HASH.into(),
         reason: String::new(),
         created_at: options.now,
         finished_at: None,

@@ -7,8 +7,10 @@
 /// Where Kong's own Lua tree is installed.
 pub const KONG_LUA: &str = "/usr/local/share/lua/5.1";
 
-/// One source of the prelude: its name, the file it stands for (below [`KONG_LUA`] unless it starts
-/// with `=` or `@`) and its text.
+/// One embedded Lua source: (its name, the file that tracebacks show, its text).
+///
+/// The file is relative to [`KONG_LUA`], unless it is a Lua chunk name already: `@PATH` for a file
+/// elsewhere, or `=LABEL` for a source that imitates no file.
 type Source = (&'static str, &'static str, &'static str);
 
 const SOURCES: &[Source] = &[

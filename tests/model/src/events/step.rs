@@ -6,6 +6,9 @@
 //! An *entity* is a configuration of the plugin in Kong, and a *scan* is one pass of an agent over
 //! the entities. A *deposed* leader was replaced but still proposes commands. `world.history`
 //! collects violated invariants, and facts that the scenario's goals ask about.
+//!
+//! `check_verdicts` checks the invariant that the leader judges a node only by reports from the
+//! registered start of its agent. A [`Mutant`] is a planted bug that the checker must find.
 
 use std::sync::Arc;
 
@@ -60,7 +63,7 @@ pub(super) fn add_node_actions(world: &World, node: usize, actions: &mut Vec<Act
     }));
 }
 
-/// Applies an event. Returns whether it was possible.
+/// Applies an event. Returns whether it was possible; an arm without `return` always is.
 pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> bool {
     match action {
         Action::Propose(command) => {
@@ -78,6 +81,7 @@ pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> 
             let command = world.delayed.remove(index);
             world.commit(setup, &command);
         }
+        // A user aborts an operation, or starts the scenario's next one.
         Action::Request(command) => {
             match &command {
                 Command::Abort { .. } => world.budget.aborts -= 1,
@@ -181,7 +185,9 @@ fn commit_stale(setup: &Setup, world: &mut World, command: &Command) -> bool {
 
 /// Lets an agent take one step, and checks it. Returns whether it had anything to do.
 fn step_agent(setup: &Setup, world: &mut World, node: usize) -> bool {
-    let in_use = has(world.cluster.admins, node) && world.entities != EMPTY;
+    // An agent sees that entities use the plugin only through its Kong's Admin API.
+    let has_admin_api = has(world.cluster.admins, node);
+    let in_use = has_admin_api && world.entities != EMPTY;
     let was_proven = world.machines[node].disk.proven;
     let Some(effect) = agent::act(setup, &mut world.machines[node], in_use) else {
         return false;
@@ -222,6 +228,7 @@ fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) ->
         Action::Crash(node) => {
             world.budget.crashes -= 1;
             world.machines[node].crash();
+            // With this bug, the agent forgets its last spec, and so accepts an older one.
             if setup.has_mutant(Mutant::FenceForgotten) {
                 world.machines[node].disk.spec = Spec::default();
             }
@@ -250,6 +257,7 @@ fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) ->
             world.budget.leaves -= 1;
             return world.commit(setup, &Command::Leave { node });
         }
+        // A user creates an entity directly in Kong.
         Action::Recreate(_) => {
             world.budget.recreations -= 1;
             // The remaining budget differs each time, so it makes the id unique.

@@ -2,6 +2,9 @@
 //!
 //! If this machine does not allow network namespaces, the tests are skipped, unless
 //! `KCTL_TESTS_STRICT` is 1.
+//!
+//! `net.leader(except)` waits for a leader other than `except`. `net.kctl_on(host, members, …)`
+//! runs kctl on `host`, with the addresses of only those members.
 
 use std::fs;
 use std::time::Instant;
@@ -59,6 +62,7 @@ fn a_disconnected_leader_is_replaced_and_commits_nothing() {
         output.stdout.contains("\"Succeeded\"").then_some(())
     });
 
+    // Despite the change of leader, each Kong has reloaded exactly once.
     for node in NODES {
         assert_eq!(net.sighup_count(node), 1, "n{node}");
     }
@@ -76,6 +80,7 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
         .into_iter()
         .filter(|member| *member != old_leader)
         .collect();
+    // Drop only the packets from the followers to the leader.
     for follower in &followers {
         net.hosts.drop_packets(old_leader, *follower);
     }

@@ -23,6 +23,7 @@ use crate::agent::{Environment, Process};
 use crate::applier::SCAN_EVERY_MS;
 use crate::machine::Machine;
 
+/// The pause before the agent writes a configuration again that Kong has refused.
 const TRY_REFUSED_EVERY_MS: u64 = 60_000;
 
 /// An agent's work on configurations.
@@ -56,9 +57,20 @@ struct Round {
 impl Process {
     /// Compares, or makes one write. Returns whether it did anything.
     pub fn config_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
-        let Some(mut round) = self.configs.round.take() else {
-            return self.begin_round_if_due(machine, env);
-        };
+        match self.configs.round.take() {
+            Some(round) => self.continue_round(round, machine, env),
+            None => self.begin_round_if_due(machine, env),
+        }
+    }
+
+    /// Takes one step of `round`, and stores the round again unless it has ended or was abandoned.
+    /// Returns whether it did anything.
+    fn continue_round(
+        &mut self,
+        mut round: Round,
+        machine: &Machine,
+        env: &mut Environment<'_>,
+    ) -> bool {
         // A lease that ran out since the last write does not count, even if it was renewed.
         let is_leased = env.now < round.lease_end && self.has_lease(env.now);
         if !is_leased || !machine.is_up || machine.pid != round.pid {
@@ -66,11 +78,13 @@ impl Process {
         }
         round.lease_end = self.lease_until;
 
+        // While a user has the group on hold, the agent only reports the differences.
         let has_writes = !round.pending_writes.is_empty();
         if round.task.held || !has_writes {
             self.finish_round(round);
             return true;
         }
+        // Asking the leader takes a step of its own. `env.config_grant` is the leader's answer.
         if !round.confirmed && must_confirm_task(has_writes) {
             if env.config_grant != Some(round.task.grant) {
                 return self.report_waiting(&round.task, Code::STALE_GRANT);
@@ -163,30 +177,35 @@ impl Process {
         env: &Environment<'_>,
     ) -> Round {
         let set = &env.config_store.sets[&task.set];
-        let mut pending_writes = env
+        // `except` names the plugins whose configurations the agent leaves alone.
+        let differences = env
             .config_store
             .differences(env.entities, set, &task.except);
         // Once the agent has seen the revision in Kong, its remaining task no longer writes it.
         let remaining_task = remaining_task(&task, self.configs.done.as_ref());
-        pending_writes.retain(|(id, _)| {
-            may_write(&remaining_task, &set.changed, id) || remaining_task.refused.contains_key(id)
-        });
-
-        // Keep reporting a refused configuration instead of writing it again. A refusal in the last
-        // report expires after a while, unlike one that is part of the task.
         let is_retry_due = env.now.since(self.configs.refused_at) >= TRY_REFUSED_EVERY_MS;
+
+        let mut pending_writes = Vec::new();
         let mut refused = BTreeMap::new();
-        for (id, _) in &pending_writes {
-            let recent_failure = if is_retry_due {
+        for (id, new_config) in differences {
+            // A refusal in the task is final. A refusal in the last report lasts until the retry.
+            let final_refusal = remaining_task.refused.get(&id);
+            let recent_refusal = if is_retry_due {
                 None
             } else {
-                report.refused.get(id)
+                report.refused.get(&id)
             };
-            if let Some(failure) = recent_failure.or(remaining_task.refused.get(id)) {
-                refused.insert(id.clone(), failure.clone());
+            let belongs_to_task =
+                may_write(&remaining_task, &set.changed, &id) || final_refusal.is_some();
+            if !belongs_to_task {
+                continue;
+            }
+            if let Some(failure) = recent_refusal.or(final_refusal) {
+                refused.insert(id, failure.clone());
+            } else {
+                pending_writes.push((id, new_config));
             }
         }
-        pending_writes.retain(|(id, _)| !refused.contains_key(id));
 
         Round {
             task,

@@ -24,6 +24,7 @@ const SET_CHANCE: f64 = 0.7;
 
 impl World {
     /// A person changes or deletes one configuration, or how drift is treated.
+    /// The request goes to the control plane member with the index `member`.
     pub fn change_config(&mut self, member: usize) {
         let serial = self.next_serial();
         let name = plugin(self.config_rng.random_range(0..PLUGINS.len()));
@@ -35,11 +36,12 @@ impl World {
             let change = GroupChange::HealConfigs(!record.configs.heal);
             return self.change_group(member, "drift treated in another way", change);
         }
-        // Like the API, accept a configuration only if every node runs its plugin.
-        if !self.is_enabled_everywhere(member, &name)
-            || !record.plugins.contains_key(&name)
-            || is_suspended(state, record, name.as_str())
-        {
+        // Like the API, accept a configuration only if every node runs its plugin. A plugin is
+        // suspended during its first install and its removal.
+        let is_configurable = self.is_enabled_everywhere(member, &name)
+            && record.plugins.contains_key(&name)
+            && !is_suspended(state, record, name.as_str());
+        if !is_configurable {
             return;
         }
 
@@ -47,7 +49,7 @@ impl World {
         let mut set = newest
             .map(|revision| self.config_store.sets[&revision.set].clone())
             .unwrap_or_default();
-        // Changes add up until a revision is applied.
+        // `changed` has the ids that changed since the last revision that reached Kong.
         if newest.is_some_and(|revision| revision.applied.is_some()) {
             set.changed.clear();
         }
@@ -67,6 +69,7 @@ impl World {
             set.entries.remove(&id);
         }
         set.changed.insert(id.clone());
+        // kctl manages the id from now on, even if this revision deletes it.
         set.owned.insert(id);
 
         let number = newest.map_or(0, |revision| revision.number) + 1;
@@ -88,6 +91,7 @@ impl World {
             undo_to: None,
             request: RequestKey {
                 id: format!("configs-{serial}"),
+                // Any hash of the body will do, because the id is unique.
                 body: "b".into(),
             },
             reason: String::new(),

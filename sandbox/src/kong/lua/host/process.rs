@@ -62,6 +62,7 @@ fn register_clock(module: &HostModule<'_>) -> Result<()> {
                 let delay = Duration::from_secs_f64(delay.clamp(0.0, MAX_TIMER_SECS));
                 start_timer(lua.clone(), delay, repeat, callback);
             }
+            // Lua's `ok, err`.
             Ok((true, LuaValue::Nil))
         },
     )
@@ -159,6 +160,7 @@ fn start_timer(lua: Lua, delay: Duration, repeat: bool, callback: Function) {
             // A timer's first argument says whether it fires early because the worker exits.
             let is_premature = false;
             if let CoroutineStop::Failed(error) = drive(&thread, is_premature).await {
+                // `*7` imitates the connection number in nginx's log lines.
                 log::write(
                     "error",
                     &format!("*7 {}, context: ngx.timer", timer_error(&error)),

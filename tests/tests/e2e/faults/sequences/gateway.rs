@@ -44,7 +44,8 @@ impl Gateway {
         } else {
             2
         };
-        let cluster = Cluster::start_with(1, node_count, &["--no-restart"]);
+        let member_count = 1;
+        let cluster = Cluster::start_with(member_count, node_count, &["--no-restart"]);
         let nodes = cluster.nodes();
         for node in &nodes {
             configure(node, setup);

@@ -139,7 +139,8 @@ impl Client {
         endpoints: Vec<String>,
         certificates: Material,
     ) -> Result<Self, Fault> {
-        let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(certificates)?);
+        let insecure = false;
+        let dialer = dialer(Arc::new(Tcp), insecure).with_keys(Keys::new(certificates)?);
         let context = Context {
             endpoints,
             ..Context::default()
@@ -157,6 +158,7 @@ impl Client {
     /// # Errors
     /// None in practice.
     pub fn local(url: String, network: Arc<dyn Network>) -> Result<Self, Fault> {
+        let insecure = false;
         let context = Context {
             endpoints: vec![url],
             ..Context::default()
@@ -164,7 +166,7 @@ impl Client {
         Ok(Self {
             caller: CallerHeaders::new(None)?,
             context,
-            dialer: dialer(network, false),
+            dialer: dialer(network, insecure),
             is_local: true,
         })
     }

@@ -1,8 +1,8 @@
 //! One source on disk with its libraries, and how it becomes a package.
 //!
 //! A source is a directory, an archive, a rock or a Go executable. Packing reads it as Lua first,
-//! and as Go if it has no Lua plugin. The results of reading are cached, because sorting the
-//! sources and resolving their dependencies pack them too.
+//! and as Go if it has no Lua plugin. The results of reading are cached, because one command packs
+//! a source several times, for example to find its dependencies.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -164,6 +164,7 @@ impl Source {
     /// Loads the source as a plugin in Go, if the `error` from reading it as Lua leaves that
     /// possible. A downloaded rock is always Lua.
     fn load_go_plugin(&self, error: &Fault, options: &LoadOptions) -> GoResult {
+        // A Go executable is no archive, and a source in Go may exceed the limits for Lua.
         let no_lua_codes = [
             Code::NO_PLUGIN_FOUND,
             Code::NOT_AN_ARCHIVE,

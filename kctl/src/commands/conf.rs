@@ -52,14 +52,14 @@ pub fn run(printer: &Printer, command: &ConfCommand) -> Outcome {
                 add: names::validate("add", args)?,
                 ..ConfChange::default()
             };
-            edit(printer, args, change)
+            edit(printer, "add", args, change)
         }
         ConfCommand::Remove(args) => {
             let change = ConfChange {
                 remove: names::validate("remove", args)?,
                 ..ConfChange::default()
             };
-            edit(printer, args, change)
+            edit(printer, "remove", args, change)
         }
     }
 }
@@ -80,22 +80,19 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
     printer.print_value(&output, &names, || prefix_lines("", &output.plugins))
 }
 
-fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
+/// Applies `change` to the file and prints the difference. `verb` is the subcommand, for hints.
+fn edit(printer: &Printer, verb: &str, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let args = &edit.file;
     let dry_run = edit.dry_run;
     let grammar = choose_grammar(args)?;
     let to_error = |e: Failure| conf_error(e, &args.conf);
-    let verb = if change.remove.is_empty() {
-        "add"
-    } else {
-        "remove"
-    };
     let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
     ignored_lines::ensure_list_is_read(args, &file.conf, plugins_key(grammar))?;
     names::ensure_not_only_bundled(args, &file.conf, &change.remove)?;
 
+    // An agent may have added a directory below /opt/kctl to `lua_package_path`. The editor removes
+    // that entry unless the change names it as `link_dir`.
     let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
-    // Keep the agent's entry in the Lua path.
     let change = ConfChange {
         link_dir: file.conf.link_dir(&managed_path),
         ..change

@@ -10,6 +10,8 @@
 //! 2. [`yaml`] parses the result into a tree of [`Node`]s that know their lines.
 //! 3. [`header`] reads top-level fields such as `_info`, and [`nested`] finds the plugins.
 //! 4. [`mod@plugin`] turns each plugin into an [`Entry`].
+//!
+//! All steps share a [`Budget`], which limits the memory that the files may expand to.
 
 pub(crate) mod budget;
 mod config;
@@ -56,7 +58,8 @@ pub struct Source<'a> {
 pub struct DeckContents {
     /// In the order of the files.
     pub entries: Vec<LocatedEntry>,
-    /// Entities in Kong with all these tags belong to these files, so they limit a prune.
+    /// Entities in Kong with all these tags belong to these files. A *prune*, which deletes the
+    /// entities that the files lack, touches no others.
     pub select_tags: BTreeSet<String>,
     /// The files have different `select_tags`, so a prune must not use them.
     pub prune_conflict: Option<DeckProblem>,
@@ -78,8 +81,8 @@ pub struct LocatedEntry {
 
 impl LocatedEntry {
     /// The place of a field: `enabled`, `config.redis.host`, `config.paths[0]` or `config.paths.0`.
-    /// The place of the nearest field around it if the file does not have it. Values from
-    /// `_plugin_configs` are found there.
+    /// If the file lacks the field, returns the place of the nearest enclosing one. A value that
+    /// comes from the shared section `_plugin_configs` has its place in that section.
     pub fn place_of(&self, field: &str) -> FilePosition {
         let at = self.lines.find(field);
         let file = self
@@ -219,6 +222,7 @@ fn parse_file(
     };
     let rendered = template::render(file, text, env, problems);
     let root = yaml::parse(file, &rendered, budget, problems)?;
+    // This call only reports a root that is no map.
     field::read_map(&root, "", problems);
     Some(root)
 }

@@ -62,7 +62,8 @@ fn read_gzipped_tar(
     let mut first_block = [0; BLOCK];
     let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, ""))?;
     let is_empty_tar = first_block == [0; BLOCK];
-    if len < BLOCK || !(tar::is_header(&first_block) || is_empty_tar) {
+    let is_tar = len == BLOCK && (tar::is_header(&first_block) || is_empty_tar);
+    if !is_tar {
         return Err(packing_error(
             Code::NOT_AN_ARCHIVE,
             "the compressed content is not a tar",

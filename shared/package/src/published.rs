@@ -4,6 +4,9 @@
 //! A built rock has its modules below `lua`. A source rock has its sources beside the rockspec, as
 //! a directory, an archive or a single file. A directory or an archive with a rockspec is read like
 //! a source rock.
+//!
+//! The rock is first read into a [`Tree`] in memory. A [`Listing`] then pairs the path at which
+//! each file is installed with its path in that tree.
 
 use std::fs::{self, File};
 use std::io::Cursor;
@@ -120,8 +123,9 @@ pub(super) fn open(
     };
 
     // A source rock has its rockspec at the top, and exactly one other entry there.
+    let is_rockspec_at_top = rockspec.dir.is_empty();
     let sources = match top_level_entries(&tree)[..] {
-        [sources] if rockspec.dir.is_empty() => sources.clone(),
+        [sources] if is_rockspec_at_top => sources.clone(),
         _ => return Ok((tree, Some(rockspec))),
     };
 
@@ -213,7 +217,8 @@ fn nearest_rockspec(tree: &Tree) -> Option<(&str, &[u8])> {
     })
 }
 
-/// The directory that the rockspec names, else the only one at the top.
+/// The directory that the rockspec names, else the only one at the top, else the tree's root, whose
+/// path is empty.
 fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
     let is_directory = |dir: &String| matches!(tree.nodes.get(dir), Some(Node::Directory));
     if let Some(dir) = spec
@@ -305,6 +310,7 @@ fn list_files_below(tree: &Tree, prefix: &str) -> Listing {
 
 /// The modules that a rockspec lists. All of them must exist and be Lua.
 fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
+    // The rockspec's build or hooks run commands, which kctl does not do here.
     if let Some(refusal) = &spec.refusal {
         return Err(refusal
             .clone()

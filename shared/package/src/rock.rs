@@ -45,13 +45,13 @@ fn lua_string(text: &str) -> String {
     out
 }
 
-/// The rockspec of a release, its modules as they lie below `kong/plugins/NAME`.
+/// Returns the rockspec of a release. It expects the plugin's files below `kong/plugins/NAME`.
 pub fn write_rockspec(package: &Package) -> String {
-    let others = install_lines(package);
-    let install = if others.is_empty() {
+    let non_lua_lines = install_lines(package);
+    let install = if non_lua_lines.is_empty() {
         String::new()
     } else {
-        format!("  install = {{\n    lua = {{\n{others}    }},\n  }},\n")
+        format!("  install = {{\n    lua = {{\n{non_lua_lines}    }},\n  }},\n")
     };
 
     format!(
@@ -78,6 +78,7 @@ fn module_lines(package: &Package) -> String {
             lines += &module_line(&plugin_dir, path);
         }
     }
+    // Modules outside the plugin's directory have their whole path already.
     for file in &package.extras {
         if let Some(path) = file.entry.path.strip_suffix(".lua") {
             lines += &module_line("", path);
@@ -125,7 +126,9 @@ impl<'a> Manifest<'a> {
     fn add(&mut self, path: &'a str, bytes: &[u8]) {
         match path.split_once('/') {
             Some((folder, rest)) => self.folders.entry(folder).or_default().add(rest, bytes),
-            None => drop(self.files.insert(path, md5(bytes))),
+            None => {
+                self.files.insert(path, md5(bytes));
+            }
         }
     }
 

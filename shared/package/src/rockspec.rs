@@ -6,6 +6,8 @@
 //! The caller supplies the evaluator, so the control plane and the agents need no Lua. If a
 //! rockspec lists a handler, it decides the plugin's name and files, as for LuaRocks; copies
 //! elsewhere are ignored. The version is the newer one of rockspec and handler.
+//!
+//! The *tree* is the directory or archive with the plugin's sources, read into memory.
 
 mod check;
 pub(super) mod constants;
@@ -218,7 +220,9 @@ impl Rockspec {
         let mut parts: Vec<&str> = path::parts(base).collect();
         for part in path::parts(file) {
             match part {
-                ".." => drop(parts.pop()?),
+                ".." => {
+                    parts.pop()?;
+                }
                 part => parts.push(part),
             }
         }

@@ -67,6 +67,7 @@ impl LoadOptions {
         }
     }
 
+    /// The input for [`layout::find`]. `stem` is the source's name without an archive's extension.
     fn query<'a>(&'a self, stem: &'a str, kind: SourceKind) -> Query<'a> {
         Query {
             options: self,
@@ -172,6 +173,7 @@ fn read_rockspec(
     let (source_dir, mut rockspec) = rockspec_lookup::read_with_source_dir(path, lua)?;
     let stem = source_dir.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
+    // Reading returns the path that the directory has in the tree.
     rockspec.dir = directory::read(&source_dir, &mut tree)?;
     let query = Query {
         rockspec: Some(rockspec),
@@ -183,6 +185,8 @@ fn read_rockspec(
     })
 }
 
+/// Reads the plugin in a directory. A rockspec in a directory above may supply its name and
+/// version. `real_path` is `path` with its links resolved.
 fn read_directory(
     path: &Path,
     real_path: &Path,
@@ -199,9 +203,10 @@ fn read_directory(
         && !options.ignore_rockspec
         && let Some(parent) = find_parent_rockspec(real_path, &prefix, chosen, lua)
     {
-        // A bare plugin is in no `kong/plugins/NAME`, so its name was a guess. Start again with the
-        // rockspec's name.
-        if chosen.is_bare && options.name.is_none() && chosen.plugin.as_str() != parent.plugin {
+        // A bare plugin has no directory `kong/plugins/NAME` that tells its name. If the rockspec
+        // contradicts the guess, read again with the rockspec's name.
+        let is_name_guessed = chosen.is_bare && options.name.is_none();
+        if is_name_guessed && chosen.plugin.as_str() != parent.plugin {
             let with_name = LoadOptions {
                 name: Some(parse_plugin_name(&parent.plugin)?),
                 ..options.clone()
@@ -242,6 +247,7 @@ pub(super) fn find_in_archive(
     };
 
     let outcome = match layout::find(tree, options.query(stem, SourceKind::Archive), lua)? {
+        // The sources are in an inner archive, as in a source rock.
         Outcome::Inner {
             stem,
             bytes,

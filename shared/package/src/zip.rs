@@ -212,10 +212,13 @@ fn parse_list_entry(bytes: &[u8]) -> Result<(Entry, usize), Fault> {
         return Err(bad());
     }
 
+    // On Unix, the upper half of the attributes is the file's mode.
+    let made_on = bytes[5];
+    let attributes = u32_at(bytes, 38);
     let entry = Entry {
         name: bytes[LIST_ENTRY_LEN..LIST_ENTRY_LEN + name_len].to_vec(),
-        mode: if bytes[5] == MADE_ON_UNIX {
-            u32_at(bytes, 38) >> 16
+        mode: if made_on == MADE_ON_UNIX {
+            attributes >> 16
         } else {
             0
         },
@@ -333,7 +336,8 @@ fn unpack<R: io::BufRead>(
         }
     };
 
-    if compressed.limit() != 0 && read == entry.size && crc == entry.crc {
+    let has_unread_bytes = compressed.limit() != 0;
+    if has_unread_bytes && read == entry.size && crc == entry.crc {
         return Err(corrupt(format!("{name} has extra bytes after its content")));
     }
     if read < entry.size || crc != entry.crc {

@@ -176,6 +176,7 @@ impl<'a> Problem<'a> {
         if !requirement.matches(version) {
             return false;
         }
+        // `can_select` is like `matches`, but rejects development versions that were not asked for.
         requirement.can_select(version)
             || self.known.locked.contains(&requirement.name)
             || self

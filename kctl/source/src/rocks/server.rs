@@ -1,6 +1,8 @@
 //! Reads manifests and files from one rocks server, which is a directory on disk or behind HTTP.
 //!
 //! Servers answer in many ways for a file that they lack, so each failure gets a [`FailureKind`].
+//! From the least to the most serious, these are `Missing`, `Unclear` (a 403 or a web page, which
+//! may mean a missing file or a missing login), `Down` and `Refused`.
 //!
 //! A *manifest* is the file in which a server lists its rocks. A *bundle* is an archive of rocks;
 //! once unpacked, it is read like a directory. [`super::servers`] chooses which server to ask.
@@ -183,16 +185,16 @@ impl Server {
                 Ok(manifest) => return Ok(manifest),
                 Err(failure) => failure,
             };
-            if failure.kind == FailureKind::Down {
-                if worst.kind == FailureKind::Missing {
-                    return Err(failure);
+            let was_refused_earlier = worst.kind != FailureKind::Missing;
+            match failure.kind {
+                // Report the earlier refusal, because the caller may skip a server that is only
+                // down.
+                FailureKind::Down if was_refused_earlier => {
+                    return Err(FailureKind::Refused.of(worst.fault));
                 }
-                // The server has refused an earlier request. Report that refusal, because the
-                // caller may skip a server that is only down.
-                return Err(FailureKind::Refused.of(worst.fault));
-            }
-            if failure.kind > worst.kind {
-                worst = failure;
+                FailureKind::Down => return Err(failure),
+                kind if kind > worst.kind => worst = failure,
+                _ => {}
             }
         }
         Err(worst)
@@ -347,6 +349,7 @@ fn ensure_success(url: &Url, answer: &Answer) -> Result<(), Failure> {
         status if status.is_success() => return Ok(()),
         StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::BAD_REQUEST => FailureKind::Missing,
         StatusCode::FORBIDDEN => FailureKind::Unclear,
+        // After a redirect, the server itself has answered, so it is not down.
         status if status.is_server_error() && answer.url == *url => FailureKind::Down,
         _ => FailureKind::Refused,
     };

@@ -39,13 +39,15 @@ impl SharedOptions {
     /// clap makes a group for each struct, but leaves it empty if the struct flattens another. So
     /// the group only shows that `command` has the struct, and the argument is compared by id.
     fn contains(&self, command: &Command, arg: &Arg) -> bool {
-        let group = self.template.get_groups().next().map(ArgGroup::get_id);
-        !arg.is_positional()
-            && command.get_groups().any(|own| Some(own.get_id()) == group)
-            && self
-                .template
-                .get_arguments()
-                .any(|shared| shared.get_id() == arg.get_id())
+        let struct_id = self.template.get_groups().next().map(ArgGroup::get_id);
+        let command_has_struct = command
+            .get_groups()
+            .any(|group| Some(group.get_id()) == struct_id);
+        let struct_has_arg = self
+            .template
+            .get_arguments()
+            .any(|shared| shared.get_id() == arg.get_id());
+        command_has_struct && struct_has_arg && !arg.is_positional()
     }
 
     /// These options, as `command` has them.
@@ -177,10 +179,10 @@ fn describe_meaning(arg: &Arg) -> String {
         .into_iter()
         .filter(|value| !value.is_hide_set())
         .collect();
-    let is_bool = values
+    let has_choices = values
         .iter()
-        .all(|value| matches!(value.get_name(), "true" | "false"));
-    if arg.get_action().takes_values() && !is_bool {
+        .any(|value| !matches!(value.get_name(), "true" | "false"));
+    if arg.get_action().takes_values() && has_choices {
         let describe_value = |value: &PossibleValue| match value.get_help() {
             Some(help) => format!(
                 "`{}` ({})",

@@ -34,6 +34,9 @@ pub async fn finish(
     if flow.dry_run {
         return print_plan(ctx, &accepted, plugins, describe_success);
     }
+    if flow.detach {
+        return print_ids(ctx, &accepted);
+    }
 
     let mut unchanged_plugins = Vec::new();
     let mut plugins_and_ids = Vec::new();
@@ -46,9 +49,6 @@ pub async fn finish(
             }
             None => unchanged_plugins.push(plugin),
         }
-    }
-    if flow.detach {
-        return print_ids(ctx, &accepted);
     }
 
     let operations = progress::follow_all(
@@ -70,6 +70,7 @@ pub async fn finish(
             }
             for view in &operations {
                 if progress::has_stopped(view) {
+                    // The removal has paused after the step that `--step` named.
                     results.push(summary::describe_stopped_removal(view));
                 } else if view.phase == Phase::Succeeded {
                     let note = notes_by_id.get(&view.id).copied().unwrap_or_default();

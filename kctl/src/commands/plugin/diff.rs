@@ -71,14 +71,17 @@ async fn pack_as_upgrade(
     old: &Package,
 ) -> Outcome<LoadedPackage> {
     let name = old.plugin.as_str();
+    // An instance is a renamed copy of another plugin, made with `--as`.
     let hint = match Changes::of(old).original {
         Some(original) => format!("{name} is an instance of {original}: add --as {name}"),
         None => format!("give the sources of {name}"),
     };
+    // Without `--as`, the plugin in the source must have the name of the installed one.
     if source.instance.is_none() {
         source.name.get_or_insert_with(|| name.to_owned());
     }
 
+    // With the last argument, several plugins are an error that names `diff`.
     let plugin = match resolve(source.request()?, destination, Some("diff")).await {
         Err(CliError::Fault(fault)) if fault.code == Code::NAME_MISMATCH => {
             return Err(fault.hint(hint).into());

@@ -90,6 +90,7 @@ impl SourceLinter<'_> {
         let choice = &self.source.options.choice;
         let plugin = match pack(self.source, &self.options) {
             Ok(loaded) => self.lint_package(loaded)?,
+            // `--as` renames a single plugin, so with it several plugins stay an error.
             Err(fault) if fault.code == Code::MULTIPLE_PLUGINS && choice.instance.is_none() => {
                 let names = self.source.list_plugins(&self.options)?;
                 return names.iter().map(|name| self.lint_by_name(name)).collect();
@@ -130,6 +131,7 @@ impl SourceLinter<'_> {
         })
     }
 
+    /// Turns an error in packing into a report. `name` is empty if the plugin's name is unknown.
     fn report_pack_error(&self, fault: &Fault, name: &str) -> Outcome<LintedPlugin> {
         // Kong does not read rockspecs, so lint the files even if the rockspec is broken.
         let without_rockspec = LoadOptions {

@@ -50,8 +50,8 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         print_contents("found", &package);
 
         let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
-        // The release replaces modules of Kong. Its install in the source group has allowed that,
-        // so the user need not repeat --allow-shadow.
+        // If the release replaces modules of Kong, its install in the source group has allowed
+        // that. So the user need not repeat --allow-shadow.
         if !shadow_warnings.is_empty() {
             options.allow_shadow.insert(name.to_owned());
         }
@@ -83,17 +83,25 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let accepted = start(ctx, &plugins, &options, options.flow.dry_run)
         .await
         .map_err(|fault| {
-            // The error of a batch begins with the name of its plugin.
-            let rejected_source = sources
-                .iter()
-                .find(|source| fault.message.starts_with(&format!("{}: ", source.name)));
-            replace_hint(fault, rejected_source.unwrap_or(&sources[0]))
+            let source = find_rejected_plugin(&fault, &sources);
+            replace_hint(fault, source)
         })?;
     follow(ctx, accepted, &plugins, &options.flow).await
 }
 
-/// Whether the target group takes `--set-nginx` from the source group. It does not if it has made
-/// its own choice: its release needs nginx settings too, or it lets the agents write them.
+/// Finds the plugin that `fault` is about. With several plugins, the message begins with its name.
+fn find_rejected_plugin<'a>(fault: &Fault, plugins: &'a [PluginView]) -> &'a PluginView {
+    plugins
+        .iter()
+        .find(|plugin| fault.message.starts_with(&format!("{}: ", plugin.name)))
+        .unwrap_or(&plugins[0])
+}
+
+/// Whether the target group takes `--set-nginx` from the source group. That option lets the agents
+/// write the nginx settings that a release needs.
+///
+/// The target group keeps its own choice if it has one: it has the option on, or it runs a release
+/// with such settings and has left the option off.
 async fn inherits_set_nginx(
     ctx: &CommandContext,
     source: &PluginView,
@@ -222,7 +230,7 @@ async fn find_shadowed_modules(
     Ok(warnings)
 }
 
-/// Replaces the leader's hints that are about sources, which a promotion does not have.
+/// Replaces the leader's hints that assume local plugin files, which a promotion does not have.
 fn replace_hint(fault: Fault, source: &PluginView) -> Fault {
     let PluginView { name, version, .. } = source;
     let hint = match fault.code {

@@ -28,6 +28,10 @@ const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
+/// Positions in a certificate, which is a sequence of the signed fields, the signature's algorithm
+/// and the signature.
+const SIGNED_FIELDS_PART: usize = 0;
+const ALGORITHM_PART: usize = 1;
 /// Position of the issuer among the signed fields of a certificate (RFC 5280, section 4.1).
 const ISSUER_FIELD: usize = 3;
 
@@ -106,10 +110,8 @@ impl Signer {
             .signed_by(key, &Issuer::new(issuer_params, Unsigned(self)))
             .map_err(invalid)?;
 
-        // A certificate is a sequence of the signed fields, the signature's algorithm and the
-        // signature.
         let parts = split_der_sequence(draft.der())?;
-        let mut to_be_signed = split_der_sequence(&parts[0])?;
+        let mut to_be_signed = split_der_sequence(&parts[SIGNED_FIELDS_PART])?;
         to_be_signed[ISSUER_FIELD].clone_from(&self.name);
         let to_be_signed = join_der_sequence(&to_be_signed);
 
@@ -118,7 +120,7 @@ impl Signer {
             yasna::construct_der(|out| out.write_bitvec_bytes(&signature, signature.len() * 8));
         let certificate = pem::Pem::new(
             "CERTIFICATE",
-            join_der_sequence(&[to_be_signed, parts[1].clone(), signature]),
+            join_der_sequence(&[to_be_signed, parts[ALGORITHM_PART].clone(), signature]),
         );
         Ok(pem::encode_config(
             &certificate,

@@ -1,10 +1,26 @@
 //! Measures how the node's Kong treats its clients, so that the leader can tell whether a release
 //! does harm. The agent only counts; the leader judges.
 //!
-//! [`Monitor`] takes *samples* of Kong's logs and reads its gauges. It runs beside the agent's
-//! loop, so it also reports while the agent waits for a Kong that a release has made slow. On each
-//! *turn*, the loop tells it which releases Kong runs. A newly proven release gets a *watch*: its
-//! requests and errors are counted separately, and its *probes* (test requests) are sent.
+//! [`Monitor`] runs beside the agent's main loop, so it also reports while the agent waits for a
+//! Kong that a release has made slow. It feeds the [`Recorder`], which builds the report, from:
+//!
+//! - *Samples*: what Kong has logged since the previous sample.
+//! - *Gauges*: figures that the logs lack, such as requests in flight. They are read from Kong, and
+//!   arrive with the next sample.
+//! - *Turns*: the iterations of the main loop. Each tells which releases Kong runs.
+//!
+//! Once Kong is verified to run a new release, that release gets a *watch*: its requests and errors
+//! are counted separately, and its *probes* (test requests) are sent.
+//!
+//! The [`Pace`] sets how often the monitor measures:
+//!
+//! | Pace | The node |
+//! |---|---|
+//! | `Idle` | has no traffic |
+//! | `Busy` | has traffic |
+//! | `Compared` | has traffic during an operation, which may compare changed nodes with it |
+//! | `ChangedIdle` | was just changed, and has no traffic |
+//! | `Changed` | was just changed, and has or expects traffic |
 //!
 //! This file does the I/O. The submodules are pure.
 
@@ -30,9 +46,9 @@ use crate::gateway::{Pace, Traffic, TrafficSample};
 use crate::reconcile::NodeObservation;
 use recorder::Recorder;
 
-/// How long Kong may take to count the probes that it has answered. It never counts those of a
-/// route without a log.
-const PROBE_COUNT_LIMIT: Duration = Duration::from_secs(2);
+/// How long to wait for answered probes to appear in Kong's access log. Those of a route without a
+/// log never do.
+const PROBE_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many readings of the gauges are taken in quick succession at the start.
 const FIRST_READINGS: usize = 3;
 
@@ -76,7 +92,8 @@ impl Monitor {
     async fn keep_sampling(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
         loop {
             self.pause(sample_interval(self.pace())).await;
-            // Until the loop's first turn, it is unknown which releases the errors belong to.
+            // Until the main loop's first turn, it is unknown which releases the errors belong to.
+            // That turn also makes the first report.
             let has_had_turn = self.recorder.lock().report().is_some();
             if has_had_turn && self.record_sample(gateway).await {
                 status.send_modify(|status| self.add_to(status));
@@ -106,9 +123,9 @@ impl Monitor {
         let _elapsed = timeout(interval, self.change_began.notified()).await;
     }
 
-    /// Takes the observation of a turn, starts the watches that are due, and sends their probes.
-    /// Call it before the status is published, so that a new proof is reported together with its
-    /// watch.
+    /// Records which releases Kong runs, starts the watches that are due, and sends their probes.
+    /// Call it before the status is published, so that the leader learns of a new release together
+    /// with its watch.
     pub async fn on_turn(
         &self,
         gateway: &dyn Traffic,
@@ -116,6 +133,7 @@ impl Monitor {
         observed: &NodeObservation,
     ) {
         let sampling_guard = self.sampling_lock.lock().await;
+        // The first turn and the turn after a reload need a fresh sample.
         let needs_sample = self.recorder.lock().needs_sample();
         let sample = if needs_sample {
             self.take_sample(gateway).await
@@ -153,8 +171,8 @@ impl Monitor {
         self.change_began.notify_waiters();
     }
 
-    /// Adds the report. It also tells of an outage of the database, which may begin and end while
-    /// the agent's loop is busy.
+    /// Puts the traffic report into `status`. Also updates its condition about the database,
+    /// because an outage may begin and end while the main loop is busy.
     pub fn add_to(&self, status: &mut NodeStatus) {
         let recorder = self.recorder.lock();
         status.traffic = recorder.report().cloned();
@@ -184,12 +202,13 @@ impl Monitor {
     /// soon as the database is gone. Without this check, the new release would be blamed for them.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
         let sample = gateway.sample_traffic()?;
-        let is_watched = matches!(
+        let is_in_rollout = matches!(
             self.pace(),
             Pace::Compared | Pace::ChangedIdle | Pace::Changed
         );
-        let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
-        let suspects_outage = !sample.errors.is_empty() || (is_watched && has_own_5xx);
+        let has_5xx_from_kong = sample.counts.server_errors > sample.counts.upstream_errors;
+        let has_lua_errors = !sample.errors.is_empty();
+        let suspects_outage = has_lua_errors || (is_in_rollout && has_5xx_from_kong);
         if suspects_outage && gateway.database_outage().is_none() {
             gateway.check_database().await;
         }
@@ -204,25 +223,39 @@ impl Monitor {
 
     /// Sends the probes of a watch, and records their answers.
     async fn probe(&self, gateway: &dyn Traffic, plugin: &PluginName, probes: &[Probe]) {
+        // The recorder subtracts the probes from the clients' traffic, and counts this number down
+        // as they appear in the log.
         self.recorder.lock().uncounted_probes = probes.len() as u64;
         let answers = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
+        // A node that cannot send probes, such as one without a proxy, gives no answers.
         let answers: Vec<_> = answers.into_iter().flatten().collect();
 
-        // Wait until the access log has the probes. Kong writes that line after the plugins' log
-        // phase, so errors of that phase are known by then. After a failed probe, sample only once.
-        let deadline = Instant::now() + PROBE_COUNT_LIMIT;
         let has_failed = answers.iter().any(Result::is_err);
         if has_failed {
+            // The cause may be an outage of the database rather than the release.
             gateway.check_database().await;
-        }
-        while !answers.is_empty() {
-            sleep(sample_interval(Pace::Changed)).await;
-            self.record_sample(gateway).await;
-            let are_all_counted = self.recorder.lock().uncounted_probes == 0;
-            if are_all_counted || has_failed || Instant::now() >= deadline {
-                break;
-            }
+            self.sample_after_short_pause(gateway).await;
+        } else if !answers.is_empty() {
+            self.wait_until_probes_are_logged(gateway).await;
         }
         self.recorder.lock().record_probe_answers(plugin, answers);
+    }
+
+    /// Samples until the access log has the probes. Kong writes that line after the plugins' log
+    /// phase, so errors of that phase are known by then.
+    async fn wait_until_probes_are_logged(&self, gateway: &dyn Traffic) {
+        let deadline = Instant::now() + PROBE_LOG_TIMEOUT;
+        loop {
+            self.sample_after_short_pause(gateway).await;
+            let are_all_logged = self.recorder.lock().uncounted_probes == 0;
+            if are_all_logged || Instant::now() >= deadline {
+                return;
+            }
+        }
+    }
+
+    async fn sample_after_short_pause(&self, gateway: &dyn Traffic) {
+        sleep(sample_interval(Pace::Changed)).await;
+        self.record_sample(gateway).await;
     }
 }

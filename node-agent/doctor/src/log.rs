@@ -10,13 +10,12 @@ use super::facts::LogMessages;
 /// Bytes to read from the end of each file, where the newest entries are.
 pub(super) const TAIL_BYTES: u64 = 4 << 20;
 
-/// Merges the messages of all log files.
+/// Merges the messages of all log files. For each kind of message, the first file with one wins.
 pub fn read(paths: &[PathBuf]) -> LogMessages {
     let mut merged = LogMessages::default();
-    for messages in paths
-        .iter()
-        .map(|path| parse(&error_log::tail(path, TAIL_BYTES).0))
-    {
+    for path in paths {
+        let (text, _age) = error_log::tail(path, TAIL_BYTES);
+        let messages = parse(&text);
         merged.reload_error = merged.reload_error.or(messages.reload_error);
         merged.emergency = merged.emergency.or(messages.emergency);
         merged.worker_init = merged.worker_init.or(messages.worker_init);
@@ -36,28 +35,33 @@ fn parse(text: &str) -> LogMessages {
     let has_notices = entries.iter().any(|entry| entry.level == Level::Notice);
     // Workers of an earlier configuration log its errors until they end.
     let workers = newest_workers(&entries);
+    let are_workers_known = !workers.is_empty();
 
     for entry in &entries {
-        let is_of_old_worker = !workers.is_empty() && !workers.contains(&entry.pid);
+        // If the log does not tell the processes apart, every entry counts.
+        let may_be_current_worker = !are_workers_known || workers.contains(&entry.pid);
+        let may_be_master = !has_notices || Some(entry.pid) == reloading_pid;
 
         if error_log::starts_workers(entry) {
             messages = LogMessages::default();
         } else if entry.process_message() == Some("reconfiguring") {
+            // A reload begins, so the errors of the previous attempt are out of date.
             messages.reload_error = None;
             messages.emergency = None;
             reloading_pid = Some(entry.pid);
-        } else if !is_of_old_worker && let Some(why) = error_log::parse_iterator_failure(entry) {
+        } else if may_be_current_worker && let Some(why) = error_log::parse_iterator_failure(entry)
+        {
+            // Kong could not rebuild its plugins iterator, and so ignores changed configurations.
             messages.stale_iterator = Some(why);
         } else if let Some(error) = error_log::classify_error(entry) {
-            let is_other_process = has_notices && Some(entry.pid) != reloading_pid;
-            let is_irrelevant = match error {
-                LoggedError::InitFailed(_) => false,
-                LoggedError::Emergency(_) => is_other_process,
+            let is_relevant = match error {
+                LoggedError::InitFailed(_) => true,
+                LoggedError::Emergency(_) => may_be_master,
                 LoggedError::WorkerInit(_) | LoggedError::Unsafe(_) | LoggedError::Runtime(_) => {
-                    is_of_old_worker
+                    may_be_current_worker
                 }
             };
-            if !is_irrelevant {
+            if is_relevant {
                 record_error(&mut messages, error);
             }
         }

@@ -5,6 +5,8 @@
 //! undoes names created without a sync of their directory. Files of other programs are not
 //! affected. For that, the writing code reports each change and each sync to this module, which
 //! keeps an undo list.
+//!
+//! A *step* names a write, such as `gen.release`, and a *point* a moment in it, such as `before`.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -31,7 +33,7 @@ struct Plan {
 }
 
 enum Undo {
-    /// The content of a file is not synced.
+    /// The content of a file is not synced, so a power cut loses its second half.
     Truncate(PathBuf),
     /// The name of a new file is not synced.
     Remove(PathBuf),
@@ -140,9 +142,12 @@ fn edit_undo_list(change: impl FnOnce(&mut Vec<Undo>)) {
 /// Reads a file that is about to be replaced, so that a power cut can restore it. Returns `None`
 /// unless a power cut is planned.
 pub fn read_before_replacing(path: &Path) -> Option<Vec<u8>> {
-    let mut former = None;
-    edit_undo_list(|_| former = fs::read(path).ok());
-    former
+    let is_power_cut = |plan: &Plan| plan.kind == Kind::PowerCut;
+    if cfg!(debug_assertions) && PLAN.lock().as_ref().is_some_and(is_power_cut) {
+        fs::read(path).ok()
+    } else {
+        None
+    }
 }
 
 pub fn record_creation(path: &Path) {

@@ -10,6 +10,9 @@
 //! A *placement* is a release with the method that installed it. Its *staged* files are the agent's
 //! own copy, and its *placed* files are those that Kong loads. The two differ only for a release in
 //! a shared LuaRocks tree.
+//!
+//! A release that is used *in place* needs no link, because Kong finds it on the user's own Lua
+//! path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -110,7 +113,7 @@ impl Packages {
         &self,
         number: u64,
         wanted: &WantedPlugins,
-        links: LinkTargets,
+        target_kind: LinkTargets,
     ) -> Result<Option<PathBuf>, Failure> {
         if wanted
             .listed
@@ -119,7 +122,7 @@ impl Packages {
         {
             return Ok(None);
         }
-        self.build_link_dir(number, wanted, links, &BTreeMap::new())
+        self.build_link_dir(number, wanted, target_kind, &BTreeMap::new())
             .map(Some)
     }
 
@@ -151,12 +154,13 @@ impl Packages {
         self.build_link_dir(number, wanted, LinkTargets::Placed, &stubs.collect())
     }
 
-    /// Finds pairs of releases that bring the same extra with different content. Two `proven`
-    /// releases already run together, so their files are not read.
+    /// Finds pairs of releases that bring the same extra with different content, and returns each
+    /// pair in both orders. `running` has the releases that Kong is proven to run together, so
+    /// pairs of them are not compared.
     pub fn find_conflicts(
         &self,
         stored: &BTreeMap<PluginName, BTreeSet<Placement>>,
-        proven: &WantedPlugins,
+        running: &WantedPlugins,
     ) -> Conflicts {
         let releases: Vec<(&PluginName, &Placement)> = stored
             .iter()
@@ -167,11 +171,11 @@ impl Packages {
 
         let mut conflicts = Conflicts::new();
         for &(plugin, placement) in &releases {
-            let is_proven = proven
+            let is_running = running
                 .listed
                 .get(plugin)
                 .is_some_and(|release| release.placement() == *placement);
-            if is_proven {
+            if is_running {
                 continue;
             }
             let extras = self.extras(plugin, placement);
@@ -218,16 +222,15 @@ impl Packages {
     fn plan_links(
         &self,
         wanted: &WantedPlugins,
-        links: LinkTargets,
+        target_kind: LinkTargets,
     ) -> Result<BTreeMap<String, PathBuf>, Failure> {
         let mut targets_by_path = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
-            // Kong finds such a release on the user's own Lua path.
             if release.method.is_in_place() {
                 continue;
             }
             let placement = release.placement();
-            let dir = match links {
+            let dir = match target_kind {
                 LinkTargets::Placed => self.placed_dir(plugin, &placement),
                 LinkTargets::Staged | LinkTargets::Preflight => {
                     Some(self.staged_dir(plugin, &placement))
@@ -242,7 +245,7 @@ impl Packages {
             };
             targets_by_path.insert(format!("kong/plugins/{plugin}"), dir);
         }
-        self.add_extra_links(&mut targets_by_path, wanted, links)?;
+        self.add_extra_links(&mut targets_by_path, wanted, target_kind)?;
         Ok(targets_by_path)
     }
 
@@ -251,14 +254,14 @@ impl Packages {
         &self,
         targets_by_path: &mut BTreeMap<String, PathBuf>,
         wanted: &WantedPlugins,
-        links: LinkTargets,
+        target_kind: LinkTargets,
     ) -> Result<(), Failure> {
         // Two plugins may contain the same module if its content is equal.
         // This maps each extra to the first plugin that has it, and to the digest of its content.
         let mut providers: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let placement = release.placement();
-            let root = match links {
+            let root = match target_kind {
                 LinkTargets::Placed => self.placed_root(plugin, &placement),
                 LinkTargets::Staged | LinkTargets::Preflight => {
                     self.staged_root(plugin, &placement)
@@ -295,11 +298,11 @@ impl Packages {
         &self,
         number: u64,
         wanted: &WantedPlugins,
-        links: LinkTargets,
+        target_kind: LinkTargets,
         stubs: &BTreeMap<String, String>,
     ) -> Result<PathBuf, Failure> {
-        let target = self.root.join("gen").join(number.to_string());
-        let targets_by_path = self.plan_links(wanted, links)?;
+        let link_dir = self.root.join("gen").join(number.to_string());
+        let targets_by_path = self.plan_links(wanted, target_kind)?;
         let mut extras_lists = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let extras = self.extras(plugin, &release.placement());
@@ -316,18 +319,18 @@ impl Packages {
             stubs,
             extras_lists,
         };
-        self.write_link_dir(&contents, &target, links)
-            .map_err(|e| io_failure("cannot link", &target, &e))?;
-        Ok(target)
+        self.write_link_dir(&contents, &link_dir, target_kind)
+            .map_err(|e| io_failure("cannot link", &link_dir, &e))?;
+        Ok(link_dir)
     }
 
-    /// Writes the contents in the staging directory, and renames that to `target` when it is
-    /// complete.
+    /// Writes the contents into a temporary directory, and renames that to `link_dir` when it is
+    /// complete. The labels such as `gen.link` name the points at which tests inject faults.
     fn write_link_dir(
         &self,
         contents: &Contents<'_>,
-        target: &Path,
-        kind: LinkTargets,
+        link_dir: &Path,
+        target_kind: LinkTargets,
     ) -> io::Result<()> {
         let Contents {
             links,
@@ -356,11 +359,12 @@ impl Packages {
             write_new(&draft.join(path), content.as_bytes())?;
         }
 
-        if kind == LinkTargets::Preflight {
-            return fs::rename(&draft, target);
+        if target_kind == LinkTargets::Preflight {
+            // Only a temporary test Kong loads it, so it need not survive a power cut.
+            return fs::rename(&draft, link_dir);
         }
         sync_dirs(&draft, None)?;
-        durable::rename("gen.release", &draft, target)
+        durable::rename("gen.release", &draft, link_dir)
     }
 
     /// Whether `link_dir` links exactly what `wanted` lists.

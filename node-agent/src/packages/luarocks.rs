@@ -2,6 +2,11 @@
 //! servers, its own directory and home, no dependencies, a time limit, and never `--force`.
 //!
 //! Callers do not trust its exit code: they hash the files afterwards.
+//!
+//! A *rock* is a LuaRocks package, and a *tree* is a directory into which rocks are installed. The
+//! tree's `manifest` indexes all its rocks. A completely installed rock also has its own
+//! `rock_manifest`. A [`WorkDir`] is a temporary directory, with the `rights` of the user that
+//! LuaRocks runs as.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs;
@@ -124,8 +129,10 @@ pub(super) fn has_stale_manifest(tree: &Path, name: &str) -> bool {
         .map(|(at, found)| &manifest[at + found.len()..]);
     let mut versions = after_names.filter_map(|rest| rest.split('"').next());
     let rock_dir = rocks_dir(tree).join(name);
-    versions.any(|version| !rock_dir.join(version).join("rock_manifest").exists())
-        || (manifest.contains(&format!("[\"{name}\"]")) && !rock_dir.exists())
+    let names_incomplete_version =
+        versions.any(|version| !rock_dir.join(version).join("rock_manifest").exists());
+    let names_rock = manifest.contains(&format!("[\"{name}\"]"));
+    names_incomplete_version || (names_rock && !rock_dir.exists())
 }
 
 /// Writes the package's sources and its rockspec, for `luarocks make`.
@@ -179,13 +186,12 @@ impl Luarocks {
         make: bool,
     ) -> Result<(), Failure> {
         let stem = rock::stem(package);
-        let command = if make { "make" } else { "install" };
-        let source = work_dir.path().join(if make { "source" } else { "rock" });
-        let file = if make {
-            format!("{stem}.rockspec")
+        let (command, dir_name, file) = if make {
+            ("make", "source", format!("{stem}.rockspec"))
         } else {
-            format!("{stem}.all.rock")
+            ("install", "rock", format!("{stem}.all.rock"))
         };
+        let source = work_dir.path().join(dir_name);
 
         // Write the input for LuaRocks, as the user that runs it.
         crate::blocking::run_blocking({
@@ -328,6 +334,8 @@ impl Luarocks {
                 .map_err(|e| io_failure("cannot write", &config, &e))?;
         }
 
+        // LuaRocks demands write access to the top of the tree. If it runs as another user, it gets
+        // a temporary tree with links into the real one.
         let tree = work_dir
             .view_of(tree)
             .map_err(|e| io_failure("cannot work in", work_dir.path(), &e))?;
@@ -383,10 +391,12 @@ impl Luarocks {
 /// the tree of Kong's package too. Root must not run code from there if another user owns that
 /// tree.
 fn may_load_foreign_code_as_root(bin: &Path, work_dir: &WorkDir) -> bool {
-    let is_foreign = |path: &Path| guarded::find_other_owner(path).is_some();
-    !work_dir.rights.drops_root()
-        && !is_foreign(bin)
-        && is_foreign(Path::new("/usr/local/share/lua"))
+    if work_dir.rights.drops_root() {
+        return false;
+    }
+    let has_other_owner = |path: &Path| guarded::find_other_owner(path).is_some();
+    let is_system_luarocks = !has_other_owner(bin);
+    is_system_luarocks && has_other_owner(Path::new("/usr/local/share/lua"))
 }
 
 /// The beginning of the command's standard error or, if that is empty, of its standard output.

@@ -106,7 +106,11 @@ impl KongConf {
 
 fn has_extra_comma(list: &str) -> bool {
     let names: Vec<_> = list.split(',').map(str::trim).collect();
-    !list.is_empty() && names.contains(&"") && names[0] != "off"
+    // Kong looks up no names in a list that is empty or begins with `off`.
+    if list.is_empty() || names[0] == "off" {
+        return false;
+    }
+    names.contains(&"")
 }
 
 fn looks_unfinished(list: &str) -> bool {

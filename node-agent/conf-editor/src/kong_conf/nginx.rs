@@ -56,9 +56,12 @@ fn relevant_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
     let last = conf.entry(key)?;
     if is_own(conf, last)
         && let Some(users_line) = find_users_line(conf, key)
-        && !trimmed_value(last).starts_with(&format!("{};", trimmed_value(users_line)))
     {
-        return Some(users_line);
+        let expected_start = format!("{};", trimmed_value(users_line));
+        let is_stale = !trimmed_value(last).starts_with(&expected_start);
+        if is_stale {
+            return Some(users_line);
+        }
     }
     Some(last)
 }
@@ -77,7 +80,8 @@ fn own_lines<'a>(conf: &'a KongConf, key: &str) -> Vec<&'a Entry> {
         .collect()
 }
 
-/// Whether further directives can be appended to the value of this line.
+/// Whether further directives can be appended to the value of this line. That needs a value that is
+/// set, and that Kong uses as written: neither converted (`is_transformed`), nor from a vault.
 fn can_be_extended(entry: &Entry) -> bool {
     !entry.is_transformed
         && !has_vault_reference(&entry.value)
@@ -172,7 +176,7 @@ fn set_own_line(
         return Err(unmanaged(key));
     }
 
-    // Kong writes the name of the first directive itself.
+    // Kong renders the line as `DIRECTIVE VALUE;`, so only later values need the directive's name.
     let mut value = users_line.map(trimmed_value).unwrap_or_default();
     for setting in additions {
         if !value.is_empty() {

@@ -123,7 +123,8 @@ impl KongConf {
     }
 }
 
-/// The file with exactly these servers of kctl's, by the name of their plugin.
+/// Edits the file so that kctl's servers are exactly `wanted`, whose keys are plugin names.
+/// `change` tells which plugins the same edit adds to or removes from `plugins`.
 ///
 /// # Errors
 /// `UNMANAGED_VALUE`, `CONF_EDIT_UNSAFE`.
@@ -167,6 +168,7 @@ pub(super) fn edit(
     for server in &user_servers.obsolete {
         obsolete_keys.extend(SETTINGS.map(|setting| key(server, setting)));
     }
+    // The user's last server is gone for good, so delete the empty list too.
     if new_list.is_empty() && !user_servers.obsolete.is_empty() {
         obsolete_keys.insert(NAMES.to_owned());
     }
@@ -179,6 +181,7 @@ pub(super) fn edit(
             edited.reparse(edited.with_line_at(below, key, &grammar::escape(value.as_bytes())))?;
     }
 
+    // Reject the edit unless the file reads back as intended.
     let reads_back = lines
         .iter()
         .all(|(key, value)| edited.get(key).as_ref() == Some(value));
@@ -207,6 +210,7 @@ impl UserServers {
         change: &ConfChange,
     ) -> Self {
         let mut servers = Self::default();
+        // Servers that an earlier edit has replaced.
         for (own_server, user_server) in conf.replaced_servers() {
             let is_its_plugin = |plugin: &String| name(plugin) == own_server;
             if wanted.keys().any(is_its_plugin) {
@@ -218,6 +222,7 @@ impl UserServers {
             }
         }
 
+        // Servers that this edit replaces for the first time.
         for plugin in wanted.keys() {
             if let Some(user_server) = conf.users_server(plugin) {
                 servers.replaced.insert(name(plugin), user_server);

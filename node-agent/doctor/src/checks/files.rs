@@ -111,12 +111,17 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
             facts.prefix.display()
         ));
 
+    add_repair_if_safe(finding, name, files)
+}
+
+/// Adds the repair that makes the unreadable files readable, unless it could expose other files.
+fn add_repair_if_safe(finding: Finding, name: &str, files: &PluginFiles) -> Finding {
     // Offer no repair for files outside a plugin's folder. Kong's user controls the Lua path, and
     // could otherwise trick root into making any file world-readable.
-    let mut roots = Vec::new();
+    let mut kong_dirs = Vec::new();
     for file in files.handlers.iter().chain(&files.schemas) {
         match find_kong_dir(file, name) {
-            Some(root) if file.iter().all(|part| part != "..") => roots.push(root),
+            Some(root) if file.iter().all(|part| part != "..") => kong_dirs.push(root),
             _ => return finding,
         }
     }
@@ -126,7 +131,7 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
     let is_inside_tree = files
         .unreadable
         .iter()
-        .all(|path| roots.iter().any(|root| path.starts_with(root)));
+        .all(|path| kong_dirs.iter().any(|root| path.starts_with(root)));
     let is_in_home = files
         .unreadable
         .iter()

@@ -29,8 +29,8 @@ use crate::gateway::conf::kong_env::KongEnv;
 const STATUS: &str = "/status";
 /// The database hangs if, in each of so many rounds, workers answer a simple request but not
 /// [`STATUS`].
-const ROUNDS: usize = 4;
-const ROUND: Duration = Duration::from_millis(700);
+const HANG_ROUNDS: usize = 4;
+const ROUND_LENGTH: Duration = Duration::from_millis(700);
 /// Postgres's `SSLRequest`. A server answers it with one byte, before any login.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const SSL_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,17 +65,20 @@ pub struct LastOutage(Arc<Mutex<Option<Outage>>>);
 
 impl LastOutage {
     pub fn ongoing(&self) -> Option<Failure> {
-        self.ongoing_or(|_, _| false)
+        self.failure_if(|outage| outage.ended_at.is_none())
     }
 
     /// The outage, unless it had ended by `moment`.
     pub fn since(&self, moment: Instant) -> Option<Failure> {
-        self.ongoing_or(|ended_at, _| ended_at > moment)
+        self.failure_if(|outage| outage.ended_at.is_none_or(|ended_at| ended_at > moment))
     }
 
     /// The outage, while it may make requests of clients fail.
     pub fn affecting_clients(&self) -> Option<Failure> {
-        self.ongoing_or(|ended_at, kind| ended_at.elapsed() < kind.recovery_time())
+        self.failure_if(|outage| match outage.ended_at {
+            None => true,
+            Some(ended_at) => ended_at.elapsed() < outage.kind.recovery_time(),
+        })
     }
 
     /// Records that the database answers again.
@@ -85,14 +88,10 @@ impl LastOutage {
         }
     }
 
-    /// The outage if it goes on, or if `still_counts` holds for the time of its end and its kind.
-    fn ongoing_or(&self, still_counts: impl Fn(Instant, OutageKind) -> bool) -> Option<Failure> {
+    fn failure_if(&self, is_relevant: impl Fn(&Outage) -> bool) -> Option<Failure> {
         let last = self.0.lock();
         let outage = last.as_ref()?;
-        outage
-            .ended_at
-            .is_none_or(|at| still_counts(at, outage.kind))
-            .then(|| outage.failure.clone())
+        is_relevant(outage).then(|| outage.failure.clone())
     }
 }
 
@@ -105,6 +104,7 @@ pub(super) struct Database {
 }
 
 impl Database {
+    /// Reads the database from Kong's settings; `None` for a Kong without one.
     pub fn of(prepared: &KongEnv) -> Option<Self> {
         if prepared.home() != ConfigHome::Database {
             return None;
@@ -164,7 +164,7 @@ impl AdminApi {
         // Both branches only read, so cancelling the slower one is safe.
         tokio::select! {
             biased;
-            result = self.query_status(database) => result,
+            result = self.update_outage_from_status(database) => result,
             result = self.watch_for_hang(database) => result,
         }
     }
@@ -212,7 +212,8 @@ impl AdminApi {
         // request.
         match &response {
             Ok((StatusCode::INTERNAL_SERVER_ERROR, _)) => {
-                let _records_an_outage = self.check_database().await;
+                // The check records its result in `last_outage`, which is read below.
+                let _ = self.check_database().await;
             }
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => {}
             _ => return response,
@@ -223,7 +224,8 @@ impl AdminApi {
         }
     }
 
-    async fn query_status(&self, database: &Database) -> Result<(), Failure> {
+    /// Asks Kong whether it reaches its database, and records the start or the end of an outage.
+    async fn update_outage_from_status(&self, database: &Database) -> Result<(), Failure> {
         let (status, body) = self.exchange(Method::GET, STATUS, None).await?;
         if parse_response::<Value>(STATUS, status, &body)?["database"]["reachable"] == false {
             return Err(database.record(OutageKind::Refuses));
@@ -236,19 +238,22 @@ impl AdminApi {
     ///
     /// Each round requests `/status`, which needs the database, and sends a simple request that
     /// does not. The first answer to `/status` decides. Without one, the database hangs once the
-    /// simple request has been answered in [`ROUNDS`] rounds. Rounds without any answer do not
+    /// simple request has been answered in [`HANG_ROUNDS`] rounds. Rounds without any answer do not
     /// count, so slow workers are not mistaken for an outage.
     async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
         // Wait first, so that a fast request costs nothing extra.
-        sleep(ROUND).await;
+        sleep(ROUND_LENGTH).await;
 
         // Each round asks anew, because one request may wait for a single busy worker.
         let mut status_requests = FuturesUnordered::new();
         let mut rounds = 0;
-        while rounds < ROUNDS {
-            status_requests.push(self.query_status(database));
+        while rounds < HANG_ROUNDS {
+            status_requests.push(self.update_outage_from_status(database));
             let round = async {
-                let (answer, ()) = tokio::join!(timeout(ROUND, self.is_answering()), sleep(ROUND));
+                let (answer, ()) = tokio::join!(
+                    timeout(ROUND_LENGTH, self.is_answering()),
+                    sleep(ROUND_LENGTH)
+                );
                 answer == Ok(true)
             };
             tokio::select! {

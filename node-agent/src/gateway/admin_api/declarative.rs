@@ -29,6 +29,7 @@ impl AdminApi {
             .map_err(|why| bad_response(&format!("GET /config: {}", why.message)))
     }
 
+    /// Fetches the schemas of all kinds of entities and all plugins that occur in `entities`.
     pub async fn schemas_of(&self, entities: &Entities<'_>) -> Result<Schemas, Failure> {
         let kinds: BTreeSet<&str> = entities.iter().map(|entity| entity.kind).collect();
         let plugins: BTreeSet<&str> = entities.plugins().filter_map(Entity::name).collect();
@@ -44,8 +45,9 @@ impl AdminApi {
                     .insert(kind.to_owned(), Schema::of_entity(&json));
             }
         }
+        let no_workspace = "";
         for plugin in plugins {
-            if let Some(schema) = self.schema("", plugin).await? {
+            if let Some(schema) = self.schema(no_workspace, plugin).await? {
                 schemas.plugins.insert(plugin.to_owned(), schema);
             }
         }

@@ -27,8 +27,9 @@ word_enum! {
 }
 
 impl Server {
-    /// The files of its certificates. Kong writes generated ones and those given as content into
-    /// its prefix. `.kong_env` has their paths, but keeps a vault reference as it is.
+    /// The paths of the server's certificates, from the settings in `.kong_env`. That file has a
+    /// path for each certificate, except for one from a vault. Kong writes such a certificate to
+    /// `ssl/SERVER-N.crt` in its prefix, where N is its position in the list.
     fn certificates<'a>(self, setting: impl Fn(&str) -> Option<&'a str>) -> Vec<PathBuf> {
         let name = self.as_str();
         let prefix = Path::new(setting("prefix").unwrap_or_default());
@@ -112,7 +113,8 @@ enum Protocol {
     PlainHttp2,
 }
 
-/// Reads one listener. One for all addresses is reached on loopback.
+/// Parses one item of a `*_listen` list, and replaces a wildcard address with loopback. Returns
+/// `None` for a listener that the agent cannot use.
 fn parse(item: &str) -> Option<(Protocol, SocketAddr)> {
     let address = item.split_whitespace().next()?;
     let mut address: SocketAddr = match address.strip_prefix("localhost:") {

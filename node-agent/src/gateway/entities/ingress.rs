@@ -1,5 +1,9 @@
 //! Recognizes the entities of the Kong Ingress Controller by their tags, and names their Kubernetes
 //! objects.
+//!
+//! An *entity* is a plugin configuration in Kong, and a *row* is its JSON from the Admin API. The
+//! controller makes entities from Kubernetes objects, so a removal asks the user to delete those
+//! objects.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -104,12 +108,12 @@ impl Objects {
             .take(MAX_NAMED)
             .map(String::as_str)
             .collect();
-        let part = match self.commands.len() {
+        let count_note = match self.commands.len() {
             all if all > MAX_NAMED => format!(" ({MAX_NAMED} of {all})"),
             _ => String::new(),
         };
         Some(format!(
-            "kctl continues after you delete its Kubernetes objects{part}: {}",
+            "kctl continues after you delete its Kubernetes objects{count_note}: {}",
             commands.join("; ")
         ))
     }

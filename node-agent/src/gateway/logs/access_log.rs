@@ -105,6 +105,18 @@ impl Field {
             separator: Finder::new(separator).into_owned(),
         }
     }
+
+    /// Finds the shortest prefix of `text` within these lengths that the separator follows.
+    fn find_shortest_value<'a>(
+        &self,
+        text: &'a [u8],
+        min_length: usize,
+        max_length: usize,
+    ) -> Option<&'a [u8]> {
+        let search_end = text.len().min(max_length + self.separator.needle().len());
+        let offset = self.separator.find(text.get(min_length..search_end)?)?;
+        Some(&text[..min_length + offset])
+    }
 }
 
 /// The kind of a variable, which limits the values that it can have.
@@ -231,10 +243,13 @@ impl FieldKind {
 /// Whether `value` has spaces only where nginx joins the values of several upstreams: `, ` and
 /// ` : `.
 fn is_word_list(value: &[u8]) -> bool {
-    !value.ends_with(b",")
-        && memchr::memchr_iter(b' ', value).all(|at| {
-            matches!(value[..at].last(), Some(b',' | b':')) || value.get(at + 1) == Some(&b':')
-        })
+    let is_part_of_joiner = |space: usize| {
+        let follows_punctuation = matches!(value[..space].last(), Some(b',' | b':'));
+        let precedes_colon = value.get(space + 1) == Some(&b':');
+        follows_punctuation || precedes_colon
+    };
+    // A trailing comma means that the value was cut in the middle of `, `.
+    !value.ends_with(b",") && memchr::memchr_iter(b' ', value).all(is_part_of_joiner)
 }
 
 /// Splits the text after a `$` into the variable's name, which may be in braces, and its separator.
@@ -404,29 +419,21 @@ impl Search<'_> {
             return Ok(());
         };
 
-        let Field { kind, separator } = field;
+        let separator_length = field.separator.needle().len();
         let max_length = format.max_value_length(field, rest);
-        let separator_length = separator.needle().len();
         // A variable at the very end of the format takes all that it can.
         let ends_format = separator_length == 0 && index + 1 == format.fields.len();
         let mut min_length = if ends_format { max_length } else { 0 };
-        let window = &rest[..rest.len().min(max_length + separator_length)];
 
-        // Each occurrence of the separator is a possible end of the value.
-        while let Some(offset) = window
-            .get(min_length..)
-            .and_then(|tail| separator.find(tail))
-        {
+        // Each occurrence of the separator is a possible end of the value. Try the shortest first.
+        while let Some(value) = field.find_shortest_value(rest, min_length, max_length) {
             self.tries_left = self.tries_left.checked_sub(1).ok_or(Ambiguous)?;
-            let value = &rest[..min_length + offset];
-            // The next round tries a longer value.
-            min_length = value.len() + 1;
-            if !kind.allows(value) {
-                continue;
+            if field.kind.allows(value) {
+                response.record_field(field.kind, value, start);
+                let next_start = start + value.len() + separator_length;
+                self.match_from(index + 1, next_start, response)?;
             }
-
-            response.record_field(*kind, value, start);
-            self.match_from(index + 1, start + value.len() + separator_length, response)?;
+            min_length = value.len() + 1;
         }
         Ok(())
     }
@@ -505,7 +512,8 @@ mod tests {
     fn the_status_is_found_by_the_format_of_the_log() {
         let json =
             r#"escape=json '{"path":"$uri","code":$status,' '"upstream":"$upstream_status"}'"#;
-        // The expected value is the status, and whether the request was proxied.
+        // An empty format must be guessed. The expected value is the status, and whether the
+        // request was proxied.
         for (format, line, expected) in [
             (
                 "",

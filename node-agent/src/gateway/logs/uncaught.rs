@@ -134,6 +134,7 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
     let frames = plugin_frames(error, named_plugin, modules);
     let plugin = match named_plugin.or(frames.last().map(|frame| frame.plugin)) {
         Some(plugin) => plugin,
+        // A timer's entry has no stack, so its error is reported without a plugin.
         None if entry.message.starts_with(TIMER_PREFIX) => "",
         None => return None,
     };
@@ -208,19 +209,21 @@ fn parse_caught_error<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a s
 /// but with the line that calls plugins. Other builds of Kong have other lines, so an entry with an
 /// unknown line counts if its text looks like a Lua error.
 fn was_caught_by_kong(error: &str, line: u32, kong: KongVersion) -> bool {
-    // nginx appends these words in the phases after `access`.
+    if let Some(known_lines) = InitLines::of(kong) {
+        if line == known_lines.logs_error {
+            return true;
+        }
+        if known_lines.calls_plugins.contains(&line) {
+            return false;
+        }
+    }
+
+    // nginx appends these words in the phases after `access`, in which Kong catches no errors.
     let is_later_phase = [" while logging request", " from upstream", " to client"]
         .iter()
         .any(|ending| error.ends_with(ending));
-    let looks_thrown =
-        line >= EARLIEST_ACCESS_LINE && parse_position(error).is_some() && !is_later_phase;
-
-    match InitLines::of(kong) {
-        Some(lines) => {
-            line == lines.logs_error || (looks_thrown && !lines.calls_plugins.contains(&line))
-        }
-        None => looks_thrown,
-    }
+    let looks_like_lua_error = parse_position(error).is_some();
+    line >= EARLIEST_ACCESS_LINE && looks_like_lua_error && !is_later_phase
 }
 
 /// The error that ended a phase, a thread or a timer.

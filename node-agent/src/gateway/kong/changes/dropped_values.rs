@@ -3,6 +3,9 @@
 //! A value is *dropped* if the new release's schema has no field for it. It stays in the database,
 //! but Kong no longer shows it. The agent records the paths of such *hidden* fields, so that the
 //! preflight of a later release that has them again does not report them as missing.
+//!
+//! The *preflight* tests a release against the plugin's *entities*, its configurations in Kong,
+//! before the running Kong gets it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -38,7 +41,8 @@ struct Summary {
 }
 
 impl Kong {
-    /// How long a change waits for an answer of Kong that it can do without.
+    /// The time limit for a request to Kong that a change can do without. Except in a rescue, it is
+    /// as long as the limit for verifying a reload.
     pub(super) fn optional_request_timeout(&self, purpose: Purpose) -> Duration {
         if purpose == Purpose::Rescue {
             RESCUE_TIMEOUT
@@ -47,8 +51,9 @@ impl Kong {
         }
     }
 
-    /// Lists the values that each changed plugin loses. Call it before the reload, while Kong still
-    /// shows them.
+    /// Lists the values that each plugin in `intent` loses when Kong goes from the releases in
+    /// `before` to those in `wanted`, and saves their paths as hidden fields. Call it before the
+    /// reload, while Kong still shows them.
     pub(super) async fn find_dropped_values(
         &self,
         wanted: &WantedPlugins,
@@ -70,6 +75,7 @@ impl Kong {
                 continue;
             }
 
+            // The report must also mask the fields that users have marked as secret.
             if let Some(secrets) = intent.secrets.get(plugin.as_str()) {
                 old_schema.secrets.extend(secrets.iter().cloned());
             }

@@ -12,6 +12,10 @@
 //!
 //! `after_reload` proves a reload by the agent, and `current_state` a Kong that may already be as
 //! wanted. This file has the checks that both use.
+//!
+//! `wanted.listed` are the plugins that Kong must load, and `wanted.unlisted` those that it must
+//! not. The *link directory* is kctl's entry on the Lua path, with links to the wanted releases;
+//! each change gets a new one. `prepared` has the settings that `kong prepare` wrote.
 
 mod after_reload;
 mod current_state;
@@ -70,8 +74,7 @@ impl Kong {
     ) -> Result<(), Failure> {
         let root = api.root().await?;
 
-        // The version that a handler names may be computed, so it proves nothing about the release.
-        // Its files do.
+        // Only the names are checked here. `check_files` proves which releases they are.
         let not_taken = |message: String| Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
         let is_loaded = |plugin: &&PluginName| root.available.contains_key(plugin.as_str());
         if let Some(plugin) = wanted.listed.keys().find(|plugin| !is_loaded(plugin)) {
@@ -83,19 +86,18 @@ impl Kong {
 
         // A worker that was started with another directory runs another release, whatever its
         // version says.
-        match root
-            .lua_package_path
-            .filter(|path| self.managed_path.link_dir_in(path) != wanted.link_dir)
+        if let Some(path) = &root.lua_package_path
+            && self.managed_path.link_dir_in(path) != wanted.link_dir
         {
-            Some(path) => not_taken(format!(
+            return not_taken(format!(
                 "the running Kong was loaded with lua_package_path {path}"
-            )),
-            None => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     /// Checks that Lua finds the files of the expected releases, and that the workers can read
-    /// them.
+    /// them. For a release in Go, checks its plugin server instead.
     fn check_files(
         &self,
         wanted: &WantedPlugins,

@@ -8,6 +8,8 @@
 //! So right before each reload, the agent starts a successor of every server that is in use, and
 //! writes its socket into kong.conf and the prepared files.
 //! A server's *home* is its directory, and its *clients* are the workers that may use it.
+//!
+//! The *prepared files* are the output of `kong prepare`, which the next reload loads.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -65,7 +67,8 @@ impl Kong {
 
         if next != current {
             self.write_servers_to_conf(&next)?;
-            // Edit the output of `kong prepare` directly if possible, as `fast_prepare.rs` does.
+            // Editing the prepared files is faster than `kong prepare`. But Kong encrypts values
+            // from vaults with the hash of `.kong_env`, which an edit would change.
             let is_edited =
                 !prepared.has_vault_references() && self.replace_homes_in_prepared(&current, &next);
             if !is_edited {
@@ -73,7 +76,8 @@ impl Kong {
             }
         }
 
-        // A server that only future workers use can still be moved or restarted without harm.
+        // Servers belong in the cgroup of Kong's master. Moving one there may restart it, so move
+        // only those that no present worker uses.
         let unused = next
             .iter()
             .filter(|server| server.clients() == Clients::forked_after(&tree));
@@ -144,7 +148,7 @@ fn renew(
     prefix: &Path,
     purpose: Purpose,
 ) -> Result<Server, Failure> {
-    // A control plane runs no server.
+    // Kong's control plane in hybrid mode runs no server, so the server has no user there.
     let Some(user) = current.user() else {
         return Ok(current);
     };
@@ -158,6 +162,7 @@ fn renew(
     let start = || {
         next.set_up(Some(&user), &current.variables(), prefix)?;
         next.record_clients(&Clients::forked_after(tree))?;
+        // A rescue is an urgent rollback, which must not wait long.
         next.start_once(if purpose == Purpose::Rescue {
             ROLLBACK_START_TIMEOUT
         } else {
@@ -185,8 +190,8 @@ fn renew(
     Ok(current)
 }
 
-/// The warning about a server that a rollback has shared. A wrong configuration may stay after the
-/// old workers have ended.
+/// Warns if a rollback has let old and new workers share `server`. A wrong configuration may
+/// outlast the old workers, so the warning stays until Kong restarts with another master.
 pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Option<Failure> {
     let Clients::Shared {
         master,

@@ -168,6 +168,7 @@ impl OperationRequest {
 /// Whether all members run a version that stores the traffic check of this kind of operation. An
 /// older member would silently drop the setting.
 fn can_store_traffic_check(state: &ClusterState, kind: OperationKind) -> bool {
+    // The feature level is the newest format of the state that all members know.
     let needed_level = if kind == OperationKind::Remove {
         Level::FOUR
     } else {

@@ -112,7 +112,8 @@ impl Config {
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
         let mut config: Self = toml::from_str(&text).map_err(|e| syntax_error(path, &text, e))?;
 
-        // A join token names the members to ask, so it stands in for `join`.
+        // A join token names the members to ask, so it stands in for `join`. A file with several
+        // members starts a new cluster, and so joins none.
         if let Some(token) = join_token(config.join_token.as_deref())?
             && config.members.len() == 1
         {

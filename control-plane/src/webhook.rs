@@ -36,6 +36,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct Webhook {
+    /// The HTTP endpoint that gets the events.
     receiver: Receiver,
     stalled_after: Duration,
 }
@@ -112,8 +113,10 @@ impl Webhook {
     }
 }
 
+/// Enqueues an event for each operation that ends while this member leads.
 async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
-    // The views are made outside of `follow`, which holds the lock of the state.
+    // `follow` calls back with the state locked, and building a view locks it too. So the callback
+    // only sends the id, and `reporting` builds the view.
     let (ended, mut ids) = mpsc::unbounded_channel::<OperationId>();
     let following = milestones::follow(&publisher.consensus, move |operation, milestone| {
         if matches!(milestone, Milestone::Ended) {
@@ -137,8 +140,9 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     tokio::join!(following, reporting);
 }
 
-/// Whether this member won the last election. A new leader applies its predecessor's last entries
-/// before a quorum has confirmed it.
+/// Whether this member won the last election, even if no quorum has confirmed it yet. A new leader
+/// applies its predecessor's last entries before that confirmation, and must report the operations
+/// that end in them.
 fn is_elected(consensus: &Consensus) -> bool {
     consensus.watch_leadership().borrow().leader == Some(consensus.id())
 }

@@ -8,8 +8,10 @@
 //! `world`, `people` and `pods` are fixtures; read the top of `core/world.rs` first. This file
 //! tests the plain course of installs and removals, and each other module tests one topic.
 //!
-//! `World::new(seed, nodes)` makes the group, `run(n)` lets `n` rounds of 250 ms pass, and `finish`
-//! runs the operation to its end. An *entity* is one of the plugin's configurations in Kong.
+//! `World::new(seed, nodes)` makes the group, and `run(n)` lets `n` rounds of 250 ms pass. `finish`
+//! ends all faults and runs the operation to its end. A *broken* node loads no new release, and a
+//! *frozen* one neither acts nor reports. An *entity* is one of the plugin's configurations in
+//! Kong; a removal deletes them in its *detach* step.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -216,8 +218,10 @@ fn each_release_keeps_its_placement_method() {
     world.assert_running_everywhere("1.0.0");
     world.assert_method_everywhere(&shared);
 
-    // A successful upgrade leaves nothing of the former method.
+    // This repairs the broken node.
     world.finish();
+
+    // A successful upgrade leaves nothing of the former method.
     world.method = Method::Path { dir: None };
     world.install("3.0.0");
     world.finish();

@@ -3,6 +3,7 @@
 //!
 //! The policy sets the pace of a change: nodes change in *waves*, each of which must stay healthy
 //! for the *bake* time. The *preflight* tests a plugin before the running Kong gets it.
+//! The *canary* is the first wave, and *probes* are test requests sent after a change.
 
 use std::collections::BTreeSet;
 
@@ -27,13 +28,15 @@ fn invalid(message: impl Into<String>, hint: &str) -> Fault {
     Fault::new(Code::INVALID_ROLLOUT, message).hint(hint)
 }
 
-/// Rejects a policy that fits no operation, even if the request would change nothing.
+/// Checks the parts of a policy that depend on neither the operation nor its nodes, and returns the
+/// policy unchanged. Unlike [`resolve`], this also runs for a request that changes nothing.
 pub(super) fn validate(
     policy: Option<v1::RolloutPolicy>,
 ) -> Result<Option<v1::RolloutPolicy>, Fault> {
     let default = v1::RolloutPolicy::default();
     let requested = policy.as_ref().unwrap_or(&default);
     waves::check(&requested.waves)?;
+    // An install allows probes, so this checks only their number and form.
     parse_probes(OperationKind::Install, &requested.probes)?;
     parse_accepted(&requested.accept)?;
     Ok(policy)

@@ -1,4 +1,8 @@
 //! API of the cluster as a whole: status, members, audit, backup.
+//!
+//! `publisher` builds views from this member's own state. `views` has the leader's latest status,
+//! also on a follower. `confirm_leadership` and `accept_as_leader` fail on a follower, and
+//! otherwise wait until the state has every acknowledged write.
 
 use std::pin::Pin;
 
@@ -26,19 +30,7 @@ impl ClusterService for Api {
         } else {
             v1::ClusterView::default()
         };
-        for member in view
-            .members
-            .iter_mut()
-            .filter(|m| m.artifacts_missing.is_none())
-        {
-            let Some(seen_by_leader) = leader_view.members.iter().find(|m| m.id == member.id)
-            else {
-                continue;
-            };
-            member.artifacts_missing = seen_by_leader.artifacts_missing;
-            member.feature_level = seen_by_leader.feature_level;
-            member.version.clone_from(&seen_by_leader.version);
-        }
+        fill_in_member_reports(&mut view, &leader_view);
         if !self.publisher.is_leader() {
             view.conditions = leader_view.conditions;
             view.expiries = leader_view.expiries;
@@ -176,5 +168,21 @@ impl ClusterService for Api {
             version: env!("CARGO_PKG_VERSION").into(),
             feature_level: Level::SUPPORTED.0,
         }))
+    }
+}
+
+/// Copies what members have reported to the leader, for each member whose report `view` lacks.
+fn fill_in_member_reports(view: &mut v1::ClusterView, leader_view: &v1::ClusterView) {
+    for member in view
+        .members
+        .iter_mut()
+        .filter(|m| m.artifacts_missing.is_none())
+    {
+        let Some(seen_by_leader) = leader_view.members.iter().find(|m| m.id == member.id) else {
+            continue;
+        };
+        member.artifacts_missing = seen_by_leader.artifacts_missing;
+        member.feature_level = seen_by_leader.feature_level;
+        member.version.clone_from(&seen_by_leader.version);
     }
 }

@@ -1,7 +1,9 @@
 //! Reads backups. Nothing in a backup is trusted before its checksums match.
 //!
-//! The file is read once, entry by entry; [`super`] shows its layout. The manifest comes last, so
-//! the parts are compared with it only at the end.
+//! A backup is a tar file. It begins with a *marker* that names its format. The *parts* follow: the
+//! cluster's state, and the stored files (*artifacts*) that it refers to. Last come the *manifest*,
+//! which lists the parts, and its checksum. The file is read once, so the parts are compared with
+//! the manifest only at the end.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -137,6 +139,7 @@ impl<'a> BackupReader<'a> {
             }
             STATE_ENTRY if self.state.is_none() => {
                 self.record_part(&name, &bytes);
+                // A state from a newer kctl gets its own error, because it is not damaged.
                 ClusterState::check_level(&bytes)?;
                 let state = ClusterState::decoded(&bytes)
                     .map_err(|e| damaged(self.path, format!("cannot decode the state: {e}")))?;

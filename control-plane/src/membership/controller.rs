@@ -3,6 +3,9 @@
 //! Each round asks the members for their *holdings* (applied index, missing artifacts, version and
 //! keys), and makes at most one change. It also raises the feature level and changes the sealing
 //! key, because both wait for reports from all members.
+//!
+//! The *feature level* says which formats all members can read, and the *sealing key* encrypts the
+//! cluster's secrets.
 
 use std::time::Duration;
 
@@ -28,7 +31,8 @@ pub async fn run(
 ) {
     let mut leadership = consensus.watch_leadership();
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
-        // Cancel-safe: the effect of a dropped arm shows in the configuration, which is read again.
+        // `reconcile` may be cancelled at any point, because every round starts from Raft's present
+        // configuration.
         tokio::select! {
             () = consensus.wait_until_deposed() => {}
             () = reconcile(&consensus, &artifacts, &vault, &holdings_sender) => {}
@@ -37,6 +41,7 @@ pub async fn run(
     }
 }
 
+/// Runs rounds until it is cancelled.
 async fn reconcile(
     consensus: &Consensus,
     artifacts: &Artifacts,
@@ -120,7 +125,7 @@ pub fn with_members<R>(
     })
 }
 
-/// The part that users see. Indexes are left out because they change all the time.
+/// A member's holdings without its applied index, which changes with every log entry.
 fn without_index((id, holdings): (&u64, &Holdings)) -> (u64, Holdings) {
     (
         *id,

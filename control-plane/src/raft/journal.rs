@@ -103,26 +103,29 @@ impl Journal {
     /// # Errors
     /// As [`SledDisk::open`].
     pub fn open(path: &Path) -> Result<Self, Fault> {
-        Self::with_half(path, HALF_BYTES)
+        Self::open_with_half_size(path, HALF_BYTES)
     }
 
-    fn with_half(path: &Path, half_bytes: usize) -> Result<Self, Fault> {
+    fn open_with_half_size(path: &Path, half_bytes: usize) -> Result<Self, Fault> {
         let sled = Arc::new(SledDisk::open(path)?);
         let to_fault = |e: io::Error| corrupt(path, e);
         let file_path = path.join("journal");
 
         let stored_pass = sled.scan(PASS_KEY).map_err(to_fault)?.into_iter().next();
-        let mut head = JournalHead::default();
-        let file = if let Some((_, bytes)) = stored_pass {
+        let (file, head) = if let Some((_, bytes)) = stored_pass {
             let bytes = bytes
                 .try_into()
                 .map_err(|_| corrupt(path, "the journal's pass is not a number"))?;
             let pass = u64::from_be_bytes(bytes);
-            replay(&file_path, half_bytes, pass, &mut head).map_err(to_fault)?
+            replay(&file_path, half_bytes, pass).map_err(to_fault)?
         } else {
             // The store is new, or from a version without a journal.
-            head.pass = rand::random();
-            create(&file_path, path, 2 * half_bytes).map_err(to_fault)?
+            let head = JournalHead {
+                pass: rand::random(),
+                ..JournalHead::default()
+            };
+            let file = create(&file_path, path, 2 * half_bytes).map_err(to_fault)?;
+            (file, head)
         };
 
         let checkpointer = Checkpointer::start(sled.clone()).map_err(to_fault)?;
@@ -198,25 +201,21 @@ impl Disk for Journal {
     }
 }
 
-/// Opens an existing journal, and applies the records of `pass` and of the next pass to `head`.
-fn replay(
-    file_path: &Path,
-    half_bytes: usize,
-    pass: u64,
-    head: &mut JournalHead,
-) -> io::Result<File> {
+/// Opens an existing journal. The returned head has the changes of `pass` and of the next pass.
+fn replay(file_path: &Path, half_bytes: usize, pass: u64) -> io::Result<(File, JournalHead)> {
     let file = File::options().read(true).write(true).open(file_path)?;
     grow(&file, 2 * half_bytes)?;
     let mut bytes = vec![0; 2 * half_bytes];
     file.read_exact_at(&mut bytes, 0)?;
 
+    let mut head = JournalHead::default();
     let (first, second) = bytes.split_at(half_bytes);
     for changes in format::read_passes([first, second], pass)? {
         head.apply(changes);
     }
-    // The next pass may have records too. Continue after it, so that neither number is used again.
+    // Both passes count as used. The caller's checkpoint then starts `pass + 2`.
     head.pass = pass.wrapping_add(1);
-    Ok(file)
+    Ok((file, head))
 }
 
 /// Extends a journal of an older version, which has only one half.
@@ -255,7 +254,7 @@ mod tests {
     }
 
     fn open_small(path: &Path) -> Journal {
-        Journal::with_half(path, 16 << 10).unwrap()
+        Journal::open_with_half_size(path, 16 << 10).unwrap()
     }
 
     /// Where the next record goes.
@@ -306,6 +305,7 @@ mod tests {
 
     #[test]
     fn an_incomplete_last_record_is_dropped_and_earlier_damage_is_an_error() {
+        // Each case writes ten records and may damage one. Without survivors, opening must fail.
         for (damaged_record, surviving_records) in [
             (None, Some(10)),
             (Some(9), Some(9)),
@@ -386,7 +386,10 @@ mod tests {
         // This looks like an incomplete last record, but the next pass proves that it was complete.
         flip_byte(&damaged, last_offset_in_first_half + HEADER_BYTES + 9);
         assert_eq!(
-            Journal::with_half(&damaged, 16 << 10).err().unwrap().code,
+            Journal::open_with_half_size(&damaged, 16 << 10)
+                .err()
+                .unwrap()
+                .code,
             Code::STORE_CORRUPT
         );
     }

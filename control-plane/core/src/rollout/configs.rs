@@ -9,7 +9,10 @@
 //! 3. `ConcludeWatch` records what the revision did to the traffic.
 //!
 //! A *grant* is the log position of such a decision. Only a report that quotes the present grant
-//! counts.
+//! counts. The [`Fleet`] has the agents' latest reports.
+//!
+//! A node is *staying* unless it is being decommissioned, or is ephemeral and has gone silent. A
+//! node or group is *held* while a person has paused all changes on it.
 //!
 //! After the cluster was restored from a backup, agents only compare.
 
@@ -102,9 +105,9 @@ fn plan_writing(
     let candidates = state
         .staying_nodes_of(group)
         .filter(|(_, node)| node.hold.is_none());
-    let is_able = |node: &NodeId| state.is_staying(node) && fleet.can_write_configs(node, now);
+    let can_write = |node: &NodeId| state.is_staying(node) && fleet.can_write_configs(node, now);
 
-    match applier::choose(fleet, now, current, candidates, is_able) {
+    match applier::choose(fleet, now, current, candidates, can_write) {
         Choice::Keep => plan_conclusion(state, fleet, now, group, configs),
         Choice::AwaitLease(_) => None,
         Choice::Among(successors) => {
@@ -133,12 +136,13 @@ fn plan_conclusion(
 
     // Agents skip the configurations of suspended plugins, such as one that is being removed. A
     // report is outdated if it skipped other plugins than those that are suspended now.
-    let except = suspended_plugins(state, state.groups.get(group)?);
+    let suspended = suspended_plugins(state, state.groups.get(group)?);
     let mut reports = Vec::new();
     for node in writers(state, group, configs) {
         let report = report_of(state, fleet, configs, node)?;
+        // A data plane without the revision delays it only as long as it serves requests.
         let is_final = report.is_done()
-            && report.except == except
+            && report.except == suspended
             && data_planes::find_lagging(state, fleet, now, &report.late, WaitUntil::Stopped)
                 .is_none();
         if !is_final {
@@ -154,7 +158,7 @@ fn plan_conclusion(
             .iter()
             .flat_map(|report| report.refused.clone())
             .collect(),
-        except,
+        except: suspended,
     })
 }
 
@@ -240,9 +244,10 @@ pub fn explain_wait(
     {
         return Some(waiting);
     }
-    let newest = configs
-        .newest()
-        .filter(|revision| revision.applied.is_none())?;
+    let newest = configs.newest()?;
+    if newest.applied.is_some() {
+        return None;
+    }
     let waiting = |node: Option<&NodeId>, reason: Code, message: String| WaitingOn {
         node: node.cloned(),
         reason,
@@ -265,7 +270,7 @@ pub fn explain_wait(
     }
 
     // Without an applier that can write, say whether another node can take over.
-    let Some((node, _)) = configs
+    let Some((applier, _)) = configs
         .applier
         .as_ref()
         .filter(|(node, _)| fleet.can_write_configs(node, now))
@@ -284,7 +289,7 @@ pub fn explain_wait(
     // Report on a node that has not finished, or on the applier if all have.
     let node = writers(state, group, configs)
         .find(|node| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done))
-        .unwrap_or(node);
+        .unwrap_or(applier);
     let report = report_of(state, fleet, configs, node);
     if let Some(report) = report
         && report.is_done()

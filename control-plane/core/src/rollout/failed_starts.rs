@@ -1,8 +1,9 @@
 //! Remembers, in the leader's memory, the containers whose Kong did not start because of a plugin.
 //!
-//! Such a container is no node, so the leader never learns of its deletion. But its supervisor
-//! starts it again, and each start reports. So a report counts until the next one is overdue, and a
-//! new leader needs no copy.
+//! Such a container never registers as a node, so the leader does not learn when it is deleted. But
+//! as long as it exists, its supervisor restarts it, and each failed start sends a report. So a
+//! report expires when the next one is overdue. For the same reason, reports are not replicated: a
+//! new leader soon gets its own.
 
 use std::collections::BTreeMap;
 
@@ -41,8 +42,8 @@ struct Series {
 }
 
 impl Series {
-    /// Whether the container should have started again by now. Supervisors double their pause, so
-    /// the next one is about as long as all earlier ones together.
+    /// Whether the container should have started again by now. Supervisors double the pause after
+    /// each failure, so the next pause is about as long as the whole series so far.
     fn is_next_start_overdue(&self, now: Timestamp) -> bool {
         let pause_ms = MIN_VALIDITY_MS + self.latest_at.since(self.first_at);
         now.since(self.latest_at) >= pause_ms.min(MAX_VALIDITY_MS)

@@ -1,8 +1,14 @@
 //! Adds and removes members of the control plane, and tracks how far Raft has carried that out.
 //!
-//! A decision is a command. The leader then changes the consensus configuration, whose entries come
-//! back here through [`record_configuration`]. A used id is never accepted again: a member that
-//! returned under its old id with an empty store could vote twice in the same term.
+//! A person's request only changes the member's `standing`. The leader then changes Raft's
+//! configuration to match, and [`record_configuration`] applies the result:
+//!
+//! ```text
+//! admit -> Joining -(Raft promotes it)-> Voter -(dismiss)-> Leaving -(Raft drops it)-> Removed
+//! ```
+//!
+//! A member is *wanted* while it is `Joining` or a `Voter`. A used id is never accepted again: a
+//! member that returned under its old id with an empty store could vote twice in the same term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,16 +110,16 @@ pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, R
     Ok(vec![Event::MemberDismissed { id }])
 }
 
-/// Records a change of the consensus configuration. Call it for final configurations, not for the
-/// joint one in between.
+/// Records a change of Raft's configuration; `raft_members` are its voters and learners. Call it
+/// for final configurations, not for the joint one in between.
 pub fn record_configuration(
     state: &mut ClusterState,
     at: LogStamp,
-    nodes: &BTreeMap<u64, MemberAddress>,
+    raft_members: &BTreeMap<u64, MemberAddress>,
     voters: &BTreeSet<u64>,
 ) {
     // Add unknown members, and promote those that have become voters.
-    for (id, address) in nodes {
+    for (id, address) in raft_members {
         let is_voter = voters.contains(id);
         let initial_state = if is_voter {
             MemberState::Voter
@@ -134,15 +140,17 @@ pub fn record_configuration(
 
     // Members that the configuration lacks are removed. A joining one is just not in it yet.
     for (id, member) in &mut state.members {
-        if !nodes.contains_key(id) && member.standing != MemberState::Joining {
+        if !raft_members.contains_key(id) && member.standing != MemberState::Joining {
             member.standing = MemberState::Removed;
         }
     }
 
-    // The very first configuration gets its audit record later, from `record_founding`.
-    let is_founding = state.audit.count == 0 && nodes.values().any(|address| address.founding);
+    // `founding` marks the members that a new cluster starts with. Their log entry has no time, so
+    // `record_founding` writes its audit record later.
+    let is_founding =
+        state.audit.count == 0 && raft_members.values().any(|address| address.founding);
     if !is_founding {
-        let learners = nodes.keys().filter(|id| !voters.contains(id));
+        let learners = raft_members.keys().filter(|id| !voters.contains(id));
         append_audit_record(
             state,
             at,

@@ -29,6 +29,8 @@ impl ViewSources<'_> {
         let digest = installed.map(|installed| installed.release);
         let release = digest.and_then(|digest| self.state.releases.get(&digest));
 
+        // The nodes that should run the plugin. Nodes that are leaving, or are ephemeral and
+        // silent, are not *staying* and do not count.
         let targets: Vec<_> = self
             .state
             .staying_nodes_of(group)
@@ -36,18 +38,20 @@ impl ViewSources<'_> {
             .filter(|node| plugin.target.includes(node))
             .collect();
         let total = targets.len() as u32;
-        let enabled = self.count_nodes_running(&targets, name, digest);
+        let nodes_on_release = self.count_nodes_running(&targets, name, digest);
         let upgrade = operation.map_or_else(Vec::new, |operation| {
             self.upgrade_progress(operation, &targets)
         });
         // During an upgrade, the plugin counts as enabled with either release.
-        let loaded = enabled.max(upgrade.iter().map(|release| release.nodes).sum());
-        let stage = if total > 0 && loaded == total {
+        let nodes_on_either_release: u32 = upgrade.iter().map(|release| release.nodes).sum();
+        let nodes_running = nodes_on_release.max(nodes_on_either_release);
+        let stage = if total > 0 && nodes_running == total {
             Stage::Enabled
         } else {
             Stage::Installed
         };
 
+        // The plugin's configurations in Kong that the running operation has recorded.
         let references = operation.map_or(0, |operation| operation.entities.len() as u32);
         v1::PluginView {
             name: name.to_string(),
@@ -57,7 +61,7 @@ impl ViewSources<'_> {
             digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
             group: group.to_string(),
             stage: stage.into(),
-            nodes_enabled: enabled,
+            nodes_enabled: nodes_on_release,
             nodes_total: total,
             upgrade,
             operation: plugin.operation.clone().unwrap_or_default().into(),

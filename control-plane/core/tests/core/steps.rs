@@ -1,7 +1,7 @@
 //! Tests removals that pause after one of their steps (`--step`, the policy's `stop_after`).
 //!
 //! A removal deletes the plugin's entities (*detach*), unloads it (*disable*), and deletes its
-//! files (*purge*).
+//! files (*purge*). An *entity* is one of the plugin's configurations in Kong.
 //!
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
@@ -130,6 +130,7 @@ fn a_hold_after_a_step_that_the_policy_does_not_name_is_rejected() {
     world.remove();
     let operation = world.operation().id.clone();
     let from = world.operation().cursor;
+    // `Hold` is the leader's command to pause an operation. This removal has no `stop_after`.
     let hold = Command::Hold {
         operation,
         from,
@@ -152,6 +153,7 @@ fn a_scan_for_another_operation_does_not_pass_the_admin_api_fence() {
         world.is_waiting_for("SCANNING")
     });
 
+    // The applier is the node that scans, and its grant identifies that assignment.
     let applier = world.operation().applier.clone().unwrap();
     let passes_with_scan_for = |operation: &OperationId| {
         let mut fleet = world.fleet.clone();

@@ -1,8 +1,10 @@
 //! Compares a requested change of plugin configurations with what Kong has.
 //!
-//! The leader loads the group's newest *set*: the configurations that kctl manages there. An agent
-//! merges the request into it, and compares the result with Kong. A *fingerprint* identifies that
-//! comparison, so that a later apply can detect an outdated plan.
+//! A *set* has one *entry* for each configuration that kctl manages in a group, and lists the ids
+//! that kctl may change in Kong as `owned`. Each stored version of it is a *revision*. The leader
+//! sends the newest set and the request to an agent, which merges them and compares the result with
+//! Kong. A *fingerprint* identifies that comparison, so that a later apply can detect an outdated
+//! plan.
 //!
 //! A configuration is *suspended* while its plugin is being installed for the first time, is being
 //! removed, or was removed. It stays in the set, but takes no part in the comparison.
@@ -37,7 +39,8 @@ pub(super) struct ComparedRequest {
 }
 
 impl ComparedRequest {
-    /// The full fingerprint. It covers secret values, so a viewer could use it to check guesses.
+    /// A hash of the whole comparison. It covers secret values, so a caller with the read-only role
+    /// `viewer` must not get it: it would let them check guesses.
     fn fingerprint(&self) -> String {
         let Answer {
             comparison, digest, ..
@@ -45,7 +48,7 @@ impl ComparedRequest {
         self.hash(&(comparison, digest))
     }
 
-    /// Covers only the changes as a viewer sees them.
+    /// A hash of the changes with their secrets masked, which is safe to give to a viewer.
     pub fn masked_fingerprint(&self) -> String {
         let changes = &self.answer.comparison.changes;
         let masked_changes: Vec<_> = changes.iter().map(change_view).collect();
@@ -104,23 +107,11 @@ impl Api {
                 Some((configs.newest().cloned(), configs.secrets.clone()))
             })
             .unwrap_or_default();
-        let mut stored = self.load_current_set(&group, newest.as_ref()).await?;
-
-        // Hide the suspended configurations from the agent, unless it is asked for a listing.
-        let suspended = if list.is_none() {
-            self.take_suspended_entries(&group, &mut stored, &request)
-        } else {
-            Vec::new()
-        };
-        let suspended_ids: BTreeSet<String> = suspended
-            .iter()
-            .filter_map(|entry| entry.id.clone())
-            .collect();
-        stored.owned.retain(|id| !suspended_ids.contains(id));
+        let stored = self.load_current_set(&group, newest.as_ref()).await?;
 
         // A blind comparison ignores secret values, so that a viewer cannot test guesses of them.
         let blind = !can_read_secrets() && !request.entries.is_empty();
-        let mut question = Question {
+        let question = Question {
             stored,
             request,
             list,
@@ -129,20 +120,46 @@ impl Api {
             in_files,
             blind,
         };
-        let mut answer = self.ask_about_configs(&group, &question).await?;
-
-        // Put the suspended entries into both sets, so that they are kept and do not count as a
-        // change.
-        for set in [&mut answer.set, &mut question.stored] {
-            set.entries.extend(suspended.iter().cloned());
-            set.owned.extend(suspended_ids.iter().cloned());
+        let base = newest.map_or(0, |revision| revision.number);
+        if question.list.is_none() {
+            return self.compare_without_suspended(group, base, question).await;
         }
+
+        // A listing also shows the suspended configurations, so the agent gets the whole set.
+        let answer = self.ask_about_configs(&group, &question).await?;
+        Ok(ComparedRequest {
+            group,
+            base,
+            stored: question.stored,
+            answer,
+        })
+    }
+
+    /// Asks an agent only about the entries that are not suspended. The suspended ones are appended
+    /// to both the old and the new set, so that they are kept and do not count as a change.
+    async fn compare_without_suspended(
+        &self,
+        group: GroupName,
+        base: u32,
+        question: Question,
+    ) -> Result<ComparedRequest, Fault> {
+        let plugins = self.suspended_plugins(&group, &question.stored);
+        let (active_set, suspended_entries) =
+            split_off_suspended(question.stored, &plugins, &question.request);
+        let active_question = Question {
+            stored: active_set,
+            ..question
+        };
+        let answer = self.ask_about_configs(&group, &active_question).await?;
 
         Ok(ComparedRequest {
             group,
-            base: newest.map_or(0, |revision| revision.number),
-            stored: question.stored,
-            answer,
+            base,
+            stored: append_entries(active_question.stored, &suspended_entries),
+            answer: Answer {
+                set: append_entries(answer.set, &suspended_entries),
+                ..answer
+            },
         })
     }
 
@@ -157,10 +174,13 @@ impl Api {
             .load_config_set(group, newest.map(|revision| revision.set))
             .await?;
 
+        // Once the revision is written to Kong, `applied` holds the ids that Kong rejected. Only
+        // these are still to be created; the set's other pending writes are done.
         if let Some(revision) = newest
             && let Some(refused_by_kong) = &revision.applied
         {
-            set.mark_applied(|id| refused_by_kong.contains_key(id));
+            let was_refused = |id: &str| refused_by_kong.contains_key(id);
+            set.mark_applied(was_refused);
         }
 
         // A plugin that was removed and installed anew has lost its former configurations.
@@ -175,27 +195,6 @@ impl Api {
             }
         });
         Ok(set)
-    }
-
-    /// Moves the entries of suspended plugins out of `set`, except those that the request deletes.
-    fn take_suspended_entries(
-        &self,
-        group: &GroupName,
-        set: &mut ConfigSet,
-        request: &exchange::Request,
-    ) -> Vec<Entry> {
-        let plugins = self.suspended_plugins(group, set);
-        let (suspended, others) = std::mem::take(&mut set.entries)
-            .into_iter()
-            .partition(|entry| {
-                let is_deleted = entry
-                    .id
-                    .as_ref()
-                    .is_some_and(|id| request.delete.contains(id));
-                plugins.contains(&entry.name) && !is_deleted
-            });
-        set.entries = others;
-        suspended
     }
 
     /// The plugins of the set whose configurations kctl leaves alone, because they are being
@@ -243,7 +242,38 @@ impl Api {
     }
 }
 
+/// Splits `set` into a set for the agent and the entries of `suspended_plugins`. An entry that the
+/// request deletes always goes to the agent, which drops it from the new set.
+fn split_off_suspended(
+    mut set: ConfigSet,
+    suspended_plugins: &BTreeSet<String>,
+    request: &exchange::Request,
+) -> (ConfigSet, Vec<Entry>) {
+    let (suspended, active): (Vec<Entry>, Vec<Entry>) =
+        set.entries.into_iter().partition(|entry| {
+            let is_deleted = entry
+                .id
+                .as_ref()
+                .is_some_and(|id| request.delete.contains(id));
+            suspended_plugins.contains(&entry.name) && !is_deleted
+        });
+    set.entries = active;
+    // The agent would take an owned id without an entry for a configuration to delete.
+    for id in suspended.iter().filter_map(|entry| entry.id.as_ref()) {
+        set.owned.remove(id);
+    }
+    (set, suspended)
+}
+
+fn append_entries(mut set: ConfigSet, entries: &[Entry]) -> ConfigSet {
+    set.entries.extend_from_slice(entries);
+    set.owned
+        .extend(entries.iter().filter_map(|entry| entry.id.clone()));
+    set
+}
+
 /// Whether the caller may see the secret values of its group.
 fn can_read_secrets() -> bool {
+    // The second argument names the action for the error message, which is not shown here.
     ensure_role(Role::Operator, "").is_ok()
 }

@@ -1,4 +1,7 @@
 //! `/nodes`: all nodes, those with problems first. The query of the address holds the filters.
+//!
+//! `view.attention` is the list of the cluster's problems. Each has an error code and names the
+//! nodes that it affects. An empty filter matches every node.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -42,6 +45,7 @@ impl<'a> SelectFilter<'a> {
         chosen: &'a str,
         values: impl Iterator<Item = &'a String>,
     ) -> Self {
+        // The chosen value stays in the list even if no node has it any more.
         let values = values
             .map(String::as_str)
             .chain([chosen])
@@ -133,6 +137,7 @@ fn matches_plugin_filter(node: &NodeView, query: &Parameters) -> bool {
 /// The sort key of a node; the lowest comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// 0 for a failure, and highest for a healthy state.
     urgency: u8,
     /// How many nodes share the problem. Rare problems come first, so that a thousand lost nodes do
     /// not hide three that fail for another reason.

@@ -8,9 +8,10 @@
 //! Numbers are big-endian. A *pass* is one use of a half of the journal's file. Records are
 //! numbered consecutively, also across passes.
 //!
-//! The first incomplete record is the end of the log: it was being written when the power was cut,
-//! and was never acknowledged. It is damage instead if a record of the same pass follows it, or a
-//! record of the next pass that is not its successor.
+//! The first incomplete record normally ends the log: it was being written when the power was cut,
+//! and was never acknowledged. But if a later record exists, the incomplete one had been synced, so
+//! the journal is damaged. A later record is either in the same pass, or begins the next pass with
+//! a gap in the numbers.
 
 use std::io;
 use std::ops::Range;
@@ -90,7 +91,8 @@ fn checksum(pass: u64, number: u32, body: &[u8]) -> u32 {
 /// Returns the changes of each record of `pass` and of the next pass, which is in the other half.
 pub(super) fn read_passes(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<DiskWrite>>> {
     let next_pass = pass.wrapping_add(1);
-    let (older_index, mut number) = match halves.map(|half| parse_record(half, pass)) {
+    // Find the half that begins with a record of `pass`.
+    let (older_index, mut next_number) = match halves.map(|half| parse_record(half, pass)) {
         [Some(first), None] => (0, first.number),
         [None, Some(first)] => (1, first.number),
         [Some(_), Some(_)] => return Err(damage("has the same pass in both halves")),
@@ -107,11 +109,11 @@ pub(super) fn read_passes(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<D
     let older_half = halves[older_index];
     let newer_half = halves[1 - older_index];
 
-    let mut records = read_pass(older_half, pass, &mut number)?;
-    if parse_record(newer_half, next_pass).is_some_and(|first| first.number != number) {
+    let mut records = read_pass(older_half, pass, &mut next_number)?;
+    if parse_record(newer_half, next_pass).is_some_and(|first| first.number != next_number) {
         return Err(damage("is damaged between its halves"));
     }
-    records.extend(read_pass(newer_half, next_pass, &mut number)?);
+    records.extend(read_pass(newer_half, next_pass, &mut next_number)?);
     Ok(records)
 }
 

@@ -1,6 +1,9 @@
 //! The commands with which people change a node or a group, and their texts in the audit log.
 //!
 //! [`crate::state::maintenance`] has the rules that change this data.
+//!
+//! A [`Grant`] is the position of an entry in the Raft log. Commands quote one to show which
+//! earlier decision they rest on.
 
 use std::collections::BTreeSet;
 
@@ -33,15 +36,17 @@ pub enum NodeChange {
     /// Forgets a node that has finished leaving; `proof` says how that is known.
     Forget {
         proof: String,
-        /// The agent start that sent the proof, and the grant that it answered. `None` in older
-        /// logs.
+        /// Identifies the agent's report behind `proof`: the number of the agent's start, and the
+        /// grant that it answered. `None` in older logs.
         #[serde(default)]
         answer: Option<(u64, Grant)>,
     },
     /// Accepts an agent that was rejected: another installation, or one whose state was restored
     /// from an old copy.
     Readmit {
+        /// Identifies the installation of the agent.
         nonce: String,
+        /// The number of the agent's start.
         boot: u64,
         /// `Node.since` at the time of the decision; zero if the node was unknown. `None` in older
         /// logs.

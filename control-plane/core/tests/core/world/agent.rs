@@ -3,6 +3,10 @@
 //!
 //! A *grant* identifies the leader's decision behind a spec. An *entity* is one of the plugin's
 //! configurations in Kong, and a release is *staged* if its files are on the node.
+//!
+//! A removal *detaches* entities in two passes: the agent saves a copy and reports it, and deletes
+//! the entity once the leader has recorded that. An abort or undo *attaches* them again from the
+//! copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,15 +30,19 @@ const WORKERS: u32 = 3;
 pub struct Agent {
     pub spec: Option<NodeSpec>,
     pub staged: BTreeSet<ReleaseRef>,
+    /// Some release was staged at any time.
     pub has_had_files: bool,
     pub loaded: Option<ReleaseRef>,
     old_workers: u32,
+    /// The release that passed its trial load under each grant.
     preflighted: BTreeMap<Grant, ReleaseRef>,
     pub failures: BTreeMap<Grant, Failure>,
     pub task: Option<EntityReport>,
 
+    /// The test sets this to give the node traffic.
     pub answers: Option<Answers>,
     timeline: Timeline,
+    /// Kong has reloaded since the timeline was last extended.
     has_reloaded: bool,
     /// What the agent reports whenever it watches a release.
     pub watch: Watch,
@@ -119,12 +127,9 @@ impl Agent {
             *report = fresh_report;
         }
 
-        // Delete the recorded entities, and save the others so that the leader can record them.
-        for id in &task.delete {
-            if entities.remove(id) {
-                assert!(vault.saved.contains(id), "{id} was deleted unsaved");
-            }
-        }
+        Self::delete_recorded_entities(task, entities, vault);
+
+        // Save the remaining entities, so that the leader can record them.
         report.saved = None;
         let is_detaching = !task.scan_only && task.attach.is_empty();
         if is_detaching && !entities.is_empty() {
@@ -152,6 +157,14 @@ impl Agent {
         report.empty_in_a_row = continue_streak(report.empty_in_a_row, entities.is_empty());
         report.entities = entities.iter().map(|id| route_entity(id)).collect();
         entities.extend(restorable);
+    }
+
+    fn delete_recorded_entities(task: &EntityTask, entities: &mut BTreeSet<String>, vault: &Vault) {
+        for id in &task.delete {
+            if entities.remove(id) {
+                assert!(vault.saved.contains(id), "{id} was deleted unsaved");
+            }
+        }
     }
 
     /// Does the first thing that is due: stage, preflight, reload, or delete files.
@@ -288,8 +301,9 @@ impl Agent {
     }
 }
 
-fn continue_streak(length: u64, holds: bool) -> u64 {
-    if holds { length + 1 } else { 0 }
+/// Counts how many scans in a row have met a condition.
+fn continue_streak(length: u64, is_met: bool) -> u64 {
+    if is_met { length + 1 } else { 0 }
 }
 
 fn route_entity(id: &str) -> Entity {

@@ -1,6 +1,10 @@
 //! What people request in the [`World`]: installs, removals, undos, pins, and changes of nodes.
 //!
 //! A request only starts an operation. No round passes until the test runs some.
+//!
+//! `runbook` expands a request into the steps of its operation. A removal's *detach* step deletes
+//! the plugin's configurations in Kong, its *entities*; an undo's *attach* step re-creates them. A
+//! `String` error is the code with which the state machine rejects a command.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +19,9 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 
 use super::{AdminApi, World, group, log_stamp, node, plugin};
+
+/// The wave number of a step that belongs to no wave.
+const NO_WAVE: u32 = 0;
 
 impl World {
     /// Starts an install or upgrade on all nodes.
@@ -89,10 +96,11 @@ impl World {
         let waves = self.waves();
         let mut steps = runbook::install(&self.state, &nodes, &waves).unwrap();
         if !removal.entities.is_empty() {
-            steps.push(Step::new(StepKind::Attach, 0, []));
+            steps.push(attach_step());
         }
         self.method = removal.method.clone();
         let release = removal.release;
+        // `start_operation` takes the entities to re-create from here.
         self.removal_to_undo = Some(removal);
         self.start_operation(OperationKind::Install, release, None, steps, waves);
     }
@@ -103,7 +111,7 @@ impl World {
         operation.id = OperationId::new("other");
         operation.request_id = "other".into();
         operation.kind = OperationKind::Install;
-        operation.steps = vec![Step::new(StepKind::Attach, 0, [])];
+        operation.steps = vec![attach_step()];
         operation.entities = BTreeMap::from([("mine".to_owned(), String::new())]);
         self.try_propose(Command::StartOperation {
             operation: Box::new(operation),
@@ -158,7 +166,7 @@ impl World {
             kind: OperationKind::Upgrade,
             previous: self.installed_release(),
             release: digest,
-            steps: vec![Step::new(StepKind::Stage, 0, self.nodes())],
+            steps: vec![Step::new(StepKind::Stage, NO_WAVE, self.nodes())],
             ..self.operation().clone()
         };
         adjust(&mut operation);
@@ -262,8 +270,12 @@ impl World {
             operation: Box::new(operation),
         };
         assert!(self.propose(command.clone()));
+        self.assert_retry_changes_nothing(command);
+        self.current = OperationId::new(id);
+    }
 
-        // A retry is recognised and changes nothing.
+    /// Proposes `command` a second time. Only the state's clock may move.
+    fn assert_retry_changes_nothing(&mut self, command: Command) {
         let before = self.state.clone();
         assert!(self.propose(command));
         assert_eq!(
@@ -273,7 +285,6 @@ impl World {
             },
             before
         );
-        self.current = OperationId::new(id);
     }
 }
 
@@ -294,6 +305,10 @@ pub fn module_conflict(
     ensure_no_conflict(&state, &group(), &digest, &[])
         .err()
         .map(|fault| fault.code.to_string())
+}
+
+fn attach_step() -> Step {
+    Step::new(StepKind::Attach, NO_WAVE, [])
 }
 
 fn empty_release(

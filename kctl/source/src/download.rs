@@ -72,7 +72,8 @@ impl Downloader {
         }
     }
 
-    /// Like [`Self::fetch_file`], but every status is an answer.
+    /// Like [`Self::fetch_file`], but returns an error status such as 404 as an [`Answer`]. A
+    /// [`Failure`] is a [`Fault`] with a kind, which tells whether the server is down.
     pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
         let mut response = self.follow_redirects(url, headers).await?;
         let status = response.status();
@@ -107,12 +108,12 @@ impl Downloader {
         let mut url = first_url.clone();
         for redirects in 0..=MAX_REDIRECTS {
             // A server that has sent a redirect is not down, whatever happens next.
-            let kind = if redirects == 0 {
+            let failure_kind = if redirects == 0 {
                 FailureKind::Down
             } else {
                 FailureKind::Refused
             };
-            let to_failure = |fault| kind.of(fault);
+            let to_failure = |fault| failure_kind.of(fault);
             let mut request = self
                 .client(&url)
                 .map_err(to_failure)?
@@ -151,6 +152,8 @@ impl Downloader {
         .into())
     }
 
+    /// Returns the HTTP client, which the first call builds. Fails if `url` needs https and the
+    /// client lacks it.
     fn client(&self, url: &Url) -> Result<&Client, Fault> {
         let HttpClient {
             client,
@@ -169,6 +172,7 @@ impl Downloader {
     }
 }
 
+/// Builds the client for all downloads. `url` appears only in the error message.
 fn build_client(url: &Url) -> Result<HttpClient, Fault> {
     let proxies = proxy::from_environment(|name| std::env::var(name).ok())?;
     let build = |builder: ClientBuilder| {

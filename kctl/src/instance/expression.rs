@@ -34,7 +34,7 @@ pub(super) enum Piece<'a> {
     Literal(&'a str, Option<Place>),
     /// Derived from `...`, the name under which Lua loaded the file.
     FromModuleName,
-    /// A table that the file with this number builds.
+    /// A table that the file with this number builds. All tables of a file count as one.
     Table(usize),
     /// `require`, or a function that passes its argument to it.
     Loader,
@@ -101,7 +101,8 @@ impl<'a> Reader<'a, '_> {
 
         // `index_after` skips nested brackets, so only the commas of this call count.
         let mut at = open + 1;
-        while at + 1 < self.index_after(open) && starts.len() < MAX_PIECES {
+        let after_call = self.index_after(open);
+        while at + 1 < after_call && starts.len() < MAX_PIECES {
             if self.token(at) == Some(&Token::Sign(b',')) {
                 starts.push(at + 1);
             }
@@ -123,7 +124,7 @@ impl<'a> Reader<'a, '_> {
             Some(Token::Text(text)) => {
                 return (vec![Piece::Literal(text, self.place_of_text(at))], at_next);
             }
-            // `{ ... }`
+            // Literally `{ ... }`: a table that holds the module name.
             Some(Token::Sign(b'{')) if self.is_module_name(at + 1) => {
                 return (vec![Piece::FromModuleName], at_next);
             }
@@ -153,13 +154,18 @@ impl<'a> Reader<'a, '_> {
         let mut is_method = false;
         loop {
             match (self.token(at_next), self.token(at_next + 1)) {
-                // `.field` or `:method`
-                (Some(Token::Sign(sign @ (b'.' | b':'))), Some(Token::Name(key))) => {
+                // `.field`
+                (Some(Token::Sign(b'.')), Some(Token::Name(key))) => {
+                    value = self.look_up_field(&value, key);
                     name = Some(*key);
-                    is_method = *sign == b':';
-                    if !is_method {
-                        value = self.look_up_field(&value, key);
-                    }
+                    is_method = false;
+                    // Skip the dot. The end of the loop skips the name.
+                    at_next += 1;
+                }
+                // `:method` keeps `value`, which becomes the first argument of the call.
+                (Some(Token::Sign(b':')), Some(Token::Name(method))) => {
+                    name = Some(*method);
+                    is_method = true;
                     at_next += 1;
                 }
                 // `["field"]`
@@ -167,7 +173,7 @@ impl<'a> Reader<'a, '_> {
                     value = self.look_up_field(&value, key)
                 }
                 // `[expression]`, or a call with a table
-                (Some(Token::Sign(b'[' | b'{')), _) => value = derive_from([&value]),
+                (Some(Token::Sign(b'[' | b'{')), _) => value = opaque_result_of([&value]),
                 // `(arguments)`, or a call with a string
                 (Some(Token::Sign(b'(') | Token::Text(_)), _) => {
                     let mut arguments = Vec::new();
@@ -196,7 +202,7 @@ impl<'a> Reader<'a, '_> {
                 .get(&(*file, key))
                 .cloned()
                 .unwrap_or_else(|| vec![Piece::Unknown]),
-            _ => derive_from([table]),
+            _ => opaque_result_of([table]),
         }
     }
 
@@ -208,6 +214,7 @@ impl<'a> Reader<'a, '_> {
         name: Option<&str>,
         arguments: Vec<Value<'a>>,
     ) -> Value<'a> {
+        // The suffixes also match local aliases, such as `local str_fmt = string.format`.
         let is_format = name.is_some_and(|name| name.ends_with("format") || name.ends_with("fmt"));
         match (function.as_slice(), arguments.split_first()) {
             // `require "constants"` returns a table of that file.
@@ -217,15 +224,15 @@ impl<'a> Reader<'a, '_> {
             },
             (_, Some((pattern, values))) if is_format => match pattern.as_slice() {
                 [Piece::Literal(pattern, place)] => evaluate_format(pattern, *place, values),
-                _ => derive_from(&arguments),
+                _ => opaque_result_of(&arguments),
             },
-            _ => derive_from(&arguments),
+            _ => opaque_result_of(&arguments),
         }
     }
 }
 
 /// The result of an unknown operation on these values. kctl keeps only whether it depends on `...`.
-fn derive_from<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> Value<'a> {
+fn opaque_result_of<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> Value<'a> {
     let is_derived = values
         .into_iter()
         .any(|value| value.contains(&Piece::FromModuleName));

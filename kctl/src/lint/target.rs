@@ -6,8 +6,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use serde::{Deserialize, Serialize};
 
-/// The newest known version of each line, for `3.x` and the like.
-const NEWEST: [(u32, u32); 4] = [(0, 14), (1, 5), (2, 8), (3, 9)];
+/// Each major version with its newest known minor version, which `3.x` or `3` stands for.
+const NEWEST_MINORS: [(u32, u32); 4] = [(0, 14), (1, 5), (2, 8), (3, 9)];
 
 /// A minor version of Kong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,11 +38,12 @@ impl KongTarget {
             .and_then(|part| part.parse().ok())
             .ok_or_else(invalid)?;
         let minor = match parts.next() {
-            None | Some("x") => NEWEST
+            None | Some("x") => NEWEST_MINORS
                 .iter()
                 .find(|(m, _)| *m == major)
                 .map(|(_, minor)| *minor)
                 .ok_or_else(invalid)?,
+            // `Self::number` has two digits for the minor version.
             Some(part) => part.parse().ok().filter(|m| *m < 100).ok_or_else(invalid)?,
         };
         let is_number_or_x = |part: &str| {

@@ -55,7 +55,7 @@ fn adapt_line(line: &str) -> String {
     line
 }
 
-/// The kctl commands in `line`, except those that a user may have written.
+/// The kctl commands in `line`, except quoted ones, which may be a user's own words.
 fn find_suggestions(line: &str) -> Vec<(Range<usize>, SuggestedCommand)> {
     find_commands(line)
         .filter(|mention| !mention.is_quoted)
@@ -70,6 +70,7 @@ fn takes_local(command: &SuggestedCommand) -> bool {
         ("audit", "verify") => !command.has_argument("--file"),
         // Otherwise they read sources, and need no Kong.
         ("plugin", "lint" | "export") => command.has_argument("--installed"),
+        // `Effect::of` is `Some` for the commands that take `--local`.
         (noun, verb) => Effect::of(noun, verb).is_some(),
     }
 }

@@ -1,5 +1,8 @@
 //! Checks a wanted configuration against the plugin's schema: names and types of its fields. Ranges
 //! and other rules are left to Kong's own validation.
+//!
+//! An *alias* is an old name of a field that Kong still accepts. A *mask* (`****`) stands for a
+//! secret value that stays as Kong has it.
 
 use kctl_shared::codes::Code;
 use serde_json::{Map, Value};
@@ -83,21 +86,23 @@ impl Checker {
             }
         };
 
-        for new in paths {
-            let Some(field) = record.field_at(new) else {
+        if value.is_null() || is_masked(value) {
+            return;
+        }
+
+        for new_path in paths {
+            let Some(field) = record.field_at(new_path) else {
                 continue;
             };
-            let Some(new_value) = value_at(given, new).filter(|new_value| !new_value.is_null())
+            let Some(new_value) =
+                value_at(given, new_path).filter(|new_value| !new_value.is_null())
             else {
                 continue;
             };
-            let translated = alias.translate(value, new, field);
-            if !value.is_null()
-                && !is_masked(value)
-                && canonical_field(field, new_value) != canonical_field(field, &translated)
-            {
+            let translated = alias.translate(value, new_path, field);
+            if canonical_field(field, new_value) != canonical_field(field, &translated) {
                 let parent = path.rsplit_once('.').map_or("", |(parent, _)| parent);
-                let new = format!("{parent}.{}", new.join("."));
+                let new = format!("{parent}.{}", new_path.join("."));
                 let message = format!(
                     "`{path}` is an old name of `{new}`, and their values differ; remove `{path}`"
                 );

@@ -6,6 +6,9 @@
 //! - [`fit`] removes the values that a release has no fields for.
 //! - [`carry_over`] keeps these values when a user edits the configuration meanwhile.
 //! - [`find_losses`] lists them for the user.
+//!
+//! A *record* is an object with named fields, and its *aliases* are old names that Kong still
+//! accepts. The *canonical* form of a value has all defaults filled in and no unknown fields.
 
 use serde_json::{Map, Value};
 
@@ -69,10 +72,11 @@ pub fn carry_over(schema: &Schema, former: &Map<String, Value>, config: &mut Map
 }
 
 fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<String, Value>) {
-    for (name, old) in former
-        .iter()
-        .filter(|(name, _)| !record.aliases.contains_key(*name))
-    {
+    for (name, old) in former {
+        // An alias stands for a known field, so the user's edit decides its value.
+        if record.aliases.contains_key(name) {
+            continue;
+        }
         let Some(field) = record.fields.get(name) else {
             // The schema lacks this field, so its value is carried over.
             given.entry(name).or_insert_with(|| old.clone());

@@ -109,7 +109,7 @@ impl Sorter<'_> {
                 State::Unvisited => {}
                 // The chain is a cycle. Break it by freeing this entity's name first.
                 State::Blocked => {
-                    self.write(index, State::Nameless);
+                    self.write_without_name(index);
                     break;
                 }
                 State::Nameless | State::Written => break,
@@ -120,14 +120,14 @@ impl Sorter<'_> {
             next_in_chain = None;
             for blocker in self.find_blockers(index) {
                 if self.changes[blocker].action == Action::Delete {
-                    self.write(blocker, State::Written);
+                    self.write(blocker);
                 } else {
                     next_in_chain = Some(blocker);
                 }
             }
         }
         while let Some(index) = chain.pop() {
-            self.write(index, State::Written);
+            self.write(index);
         }
     }
 
@@ -149,25 +149,33 @@ impl Sorter<'_> {
         [name, id, scope].into_iter().flatten().copied().collect()
     }
 
-    /// Appends the request for a change. `state` is `Written`, or `Nameless` to break a cycle.
-    fn write(&mut self, index: usize, state: State) {
+    /// Appends the request for a change, unless it is already written.
+    fn write(&mut self, index: usize) {
         if self.state[index] == State::Written {
             return;
         }
-        self.state[index] = state;
+        self.state[index] = State::Written;
+        let body = self.changes[index].body.clone();
+        self.push_request(index, body);
+    }
 
-        let Change { id, body, .. } = &self.changes[index];
-        let mut body = body.clone();
-        if state == State::Nameless
-            && let Some(body) = &mut body
-        {
+    /// Appends an extra request that frees the entity's instance name. [`Self::write`] follows
+    /// later, and gives it the new name.
+    fn write_without_name(&mut self, index: usize) {
+        self.state[index] = State::Nameless;
+        let body = self.changes[index].body.as_ref().map(|body| {
             let mut fields = body.unpack();
             fields.remove("instance_name");
-            *body = fields.into();
-        }
+            fields.into()
+        });
+        self.push_request(index, body);
+    }
+
+    fn push_request(&mut self, index: usize, body: Option<PackedJson>) {
+        let id = self.changes[index].id.clone();
         self.writes.push(Write {
             change: index,
-            id: id.clone(),
+            id,
             body,
         });
     }

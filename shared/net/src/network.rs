@@ -31,8 +31,8 @@ use crate::tls::{Alpn, Keys};
 /// with 50 plugins each has some 100 MiB.
 pub const MAX_MESSAGE: usize = 256 << 20;
 
-/// With this header, a follower names the leader instead of forwarding the request. Its value is a
-/// leader that the caller cannot reach, or `-`.
+/// A request header that asks a follower to name the leader instead of forwarding the request. Its
+/// value is the exception: a leader that the caller cannot reach itself, or `-` for none.
 pub const REDIRECT_UNLESS: &str = "kctl-redirect-unless";
 
 /// Bytes in both directions.

@@ -9,6 +9,9 @@
 //!
 //! [`load`] packs such a release. This file checks its files, and reads and writes its artifact as
 //! a stream, because members and agents hold no executable in memory.
+//!
+//! The *artifact* is the release as a *canonical* tar: the same files always give the same bytes. A
+//! tar that differs from that form is rejected, with the reason [`OTHER_BYTES`].
 
 mod dump;
 mod find;
@@ -142,7 +145,8 @@ pub(super) fn read_artifact(
     // The loop has read the first of the two empty blocks at the end. Nothing may follow the
     // second.
     expect_zeros(input, BLOCK)?;
-    if fill(input, &mut [0]).map_err(|e| read_error(&e, ""))? > 0 {
+    let trailing_bytes = fill(input, &mut [0]).map_err(framing_error)?;
+    if trailing_bytes > 0 {
         return Err(not_canonical(OTHER_BYTES));
     }
     require_executable(&plugin, files.iter().map(|file| &file.entry.path))?;
@@ -152,9 +156,7 @@ pub(super) fn read_artifact(
 /// The path in the release and the size of the next file; `None` at the end.
 fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(String, u64)>, Fault> {
     let mut block = [0; BLOCK];
-    input
-        .read_exact(&mut block)
-        .map_err(|e| read_error(&e, ""))?;
+    input.read_exact(&mut block).map_err(framing_error)?;
     if block == [0; BLOCK] {
         return Ok(None);
     }
@@ -197,12 +199,14 @@ fn read_file(
     check_content(plugin, &path, &bytes)?;
 
     if is_executable {
+        // The sink gets the checked head and the unread rest. The package keeps no bytes of it.
         let head = std::mem::take(&mut bytes);
         sink(&path, &mut head.chain(&mut content))?;
         // The digest must also cover what the sink did not read.
         io::copy(&mut content, &mut io::sink()).map_err(|e| read_error(&e, &path))?;
     }
-    if content.inner.limit() > 0 {
+    let missing_bytes = content.inner.limit();
+    if missing_bytes > 0 {
         return Err(truncated(&quote_name(&path)));
     }
     Ok(PackagedFile {
@@ -215,9 +219,14 @@ fn read_file(
     })
 }
 
+/// The error for a failed read outside of any file: in a header or in padding.
+fn framing_error(error: io::Error) -> Fault {
+    read_error(&error, "")
+}
+
 fn expect_zeros(input: &mut dyn Read, count: usize) -> Result<(), Fault> {
     let block = &mut [0; BLOCK][..count];
-    input.read_exact(block).map_err(|e| read_error(&e, ""))?;
+    input.read_exact(block).map_err(framing_error)?;
     if block.iter().all(|byte| *byte == 0) {
         Ok(())
     } else {

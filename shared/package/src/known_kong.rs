@@ -124,6 +124,7 @@ impl KnownKong {
 
     /// Whether any version in the tables has the module.
     pub fn any_version_has(module: &str) -> bool {
+        // The tables lack built-in modules and the spelling `NAME.init`, which `has_module` knows.
         VERSIONS_BY_MODULE.contains_key(module) || Self::of_line(OLDEST).has_module(module)
     }
 }

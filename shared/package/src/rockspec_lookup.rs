@@ -15,8 +15,8 @@ use super::layout::{ENTRY_POINTS, MAX_ROCKSPECS};
 use super::limits::MAX_FILE_BYTES;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 
-/// How many directories are looked at, from the nearest up: `src/kong/plugins/NAME` is the deepest
-/// that is common.
+/// How many directories a search goes up. That is enough for `src/kong/plugins/NAME`, the deepest
+/// common layout.
 const MAX_ANCESTORS: usize = 5;
 
 /// The directory in which `luarocks make` finds what a rockspec lists.
@@ -56,8 +56,9 @@ fn read(file: &Path, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
     ))
 }
 
-/// The directory that a rockspec's paths are relative to. `luarocks make` uses the one it runs in:
-/// the repository's root, even if rockspecs have a folder.
+/// Finds the directory that a rockspec's paths are relative to. The rockspec does not say:
+/// `luarocks make` uses its working directory, usually the repository's root. So this looks for a
+/// directory in which a listed handler or schema exists.
 fn find_source_dir(rockspec_dir: &Path, rockspec: &Rockspec) -> Option<PathBuf> {
     let entry_files = entry_point_files(rockspec);
     if entry_files.is_empty() {
@@ -87,7 +88,7 @@ fn entry_point_files(rockspec: &Rockspec) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a directory has a name like `rockspecs` and contains nothing else.
+/// Whether a directory has a name like `rockspecs` and contains only rockspecs.
 fn is_rockspec_folder(dir: &Path) -> bool {
     let Ok(entries) = fs::read_dir(dir) else {
         return false;

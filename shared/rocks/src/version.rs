@@ -67,6 +67,7 @@ impl RockVersion {
 
     /// Whether it names a branch, such as `scm-1` or `main-1`, and not fixed contents.
     pub fn is_development(&self) -> bool {
+        // `floor` drops a number after the word, as in `dev2`.
         let is_branch = |part: &f64| BRANCHES.iter().any(|(_, value)| part.floor() == *value);
         let main = self.text.split('-').next().unwrap_or_default();
         self.parts.iter().any(is_branch) || !main.contains(|c: char| c.is_ascii_digit())
@@ -91,7 +92,8 @@ impl RockVersion {
         self.parts.len() == other.parts.len() && self.compare(other).is_eq()
     }
 
-    /// LuaRocks' `~>`. An unknown revision, as of a library in OpenResty, matches every one.
+    /// LuaRocks' `~>`: `1.2.3` starts with `1.2`. Revisions must be equal only if both versions
+    /// have one; a library that comes with OpenResty has none.
     pub fn starts_with(&self, prefix: &Self) -> bool {
         let has_parts = prefix
             .parts
@@ -136,9 +138,13 @@ fn parse_parts(mut rest: &str) -> Option<Vec<f64>> {
     // A word does not end its part: the next number is added to it, and the next word replaces it.
     let mut pending_weight = None;
     while let Some(first) = rest.chars().next() {
-        let is_same_kind =
-            |c: char| c.is_ascii_alphanumeric() && c.is_ascii_digit() == first.is_ascii_digit();
-        let (token, after) = rest.split_at(rest.find(|c| !is_same_kind(c)).unwrap_or(rest.len()));
+        // A token is a run of digits or a run of letters.
+        let token_end = if first.is_ascii_digit() {
+            rest.find(|c: char| !c.is_ascii_digit())
+        } else {
+            rest.find(|c: char| !c.is_ascii_alphabetic())
+        };
+        let (token, after) = rest.split_at(token_end.unwrap_or(rest.len()));
         if first.is_ascii_digit() {
             let number: f64 = token.parse().ok()?;
             parts.push(match pending_weight.take() {

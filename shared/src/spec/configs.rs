@@ -109,7 +109,9 @@ word_enum! {
         /// kctl does not manage it.
         Foreign = "",
         InSync = "in sync",
+        /// kctl leaves it alone, because its plugin is not installed or is being removed.
         Suspended = "suspended",
+        /// kctl has changed it, but not yet written it to Kong.
         Waiting = "waiting",
         /// Changed without kctl.
         Drift = "drift",
@@ -152,7 +154,7 @@ impl ConfigReport {
             conditions.push(Failure::new(failure.code.clone(), message));
         }
 
-        // While the revision is being written, its `WaitingOn` already shows this problem.
+        // While the revision is being written, users already see this as the reason for the wait.
         if !task.write
             && let Some(failure) = &self.waiting
             && is_declarative_file_error(&failure.code)
@@ -162,7 +164,8 @@ impl ConfigReport {
 
         // A difference is drift if it is neither rejected, nor about to be written or restored.
         let drift_count = (self.differing as usize).saturating_sub(self.refused.len());
-        if self.pending == 0 && !task.heal && drift_count > 0 {
+        let will_be_written = self.pending > 0 || task.heal;
+        if drift_count > 0 && !will_be_written {
             let message = format!(
                 "plugin configurations were changed without kctl since revision {}: {}",
                 self.revision,

@@ -6,6 +6,9 @@
 //! A [`Grant`] is the position of the log entry that allowed the node to act. Grants are hashed,
 //! so a new grant makes the leader send the spec again. A field that changes only together with a
 //! grant therefore reaches the agent even if it is not hashed.
+//!
+//! An agent's feature [`Level`] says which fields its version knows. An *entity* is a plugin
+//! configuration in Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -27,6 +27,7 @@ use crate::word_enum;
 /// The state that the agent last proved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
+    /// The version number of the spec that this status answers.
     pub observed_generation: u64,
     /// Hash of the spec that this status answers; empty before the first one.
     pub spec_hash: String,
@@ -68,7 +69,8 @@ impl NodeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundPlugin {
     pub plugin: PluginName,
-    /// That of the release if kctl placed it, else as Kong reports it; empty when it is not loaded.
+    /// The release's version if kctl installed the plugin, else the one that Kong reports. Empty if
+    /// the plugin is not loaded.
     pub version: String,
     /// Digest of the files where Lua finds them.
     pub digest: Option<Digest>,
@@ -136,7 +138,8 @@ pub struct PluginStatus {
     pub old_workers: u32,
 }
 
-/// The agent's progress on an [`EntityTask`].
+/// The agent's progress on an [`EntityTask`], which deletes or re-creates (*attaches*) a plugin's
+/// entities. A *scan* lists the plugin's entities in Kong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityReport {
     pub grant: Grant,
@@ -149,7 +152,8 @@ pub struct EntityReport {
     /// Entities that the latest complete scan found.
     pub entities: Vec<Entity>,
     pub waiting: Option<Failure>,
-    /// Digest under which the control plane saved those `entities` that the task does not list.
+    /// The digest of the copy that the control plane has saved, so that an undo can re-create
+    /// entities. The copy has those of `entities` that the task does not list yet.
     pub saved: Option<Digest>,
     /// How many of the latest scans in a row showed every entity to re-create, or Kong's refusal to
     /// accept it.

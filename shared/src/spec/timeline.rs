@@ -163,6 +163,7 @@ impl Timeline {
         if now < self.until {
             self.slices.clear();
         }
+        // The first slice has no known start, so it gets no length.
         slice.counts.ms = if self.slices.is_empty() {
             0
         } else {
@@ -180,6 +181,7 @@ impl Timeline {
     /// Walks from the newest slice to the oldest, and merges neighbours that are short for their
     /// age.
     fn merge_aged_slices(&mut self) {
+        // How long ago the slice `newer` ended.
         let mut age_ms = 0;
         let mut reloads_seen = 0;
         // Slices younger than this keep their full resolution.
@@ -190,21 +192,19 @@ impl Timeline {
             reloads_seen += usize::from(newer.is_reload);
             let begins_recent_reload = newer.is_reload && reloads_seen <= EXACT_RELOADS;
             let merged_ms = self.slices[index - 1].counts.ms + newer.counts.ms;
-            let max_ms = if age_ms < full_resolution_age_ms {
-                SLICE_MS
-            } else {
-                SLICE_MS.max(age_ms / AGE_PER_LENGTH)
-            };
-
+            let max_ms = max_slice_ms(age_ms, full_resolution_age_ms);
             if merged_ms <= max_ms && !begins_recent_reload {
+                // The merged slice is the next `newer`, and still ends at `age_ms`.
                 self.slices.remove(index);
                 self.slices[index - 1].absorb(newer);
-            } else {
-                age_ms += newer.counts.ms;
-                // The seconds before the latest reload are the end of its baseline.
-                if newer.is_reload && reloads_seen == 1 {
-                    full_resolution_age_ms = age_ms + JUST_BEFORE_MS;
-                }
+                continue;
+            }
+
+            age_ms += newer.counts.ms;
+            let begins_latest_reload = newer.is_reload && reloads_seen == 1;
+            if begins_latest_reload {
+                // Keep the seconds before it exact, to show which errors had already begun.
+                full_resolution_age_ms = age_ms + JUST_BEFORE_MS;
             }
         }
     }
@@ -215,6 +215,15 @@ impl Timeline {
             slices: &self.slices,
             until,
         }
+    }
+}
+
+/// How long a slice that ended `age_ms` ago may become by merging.
+fn max_slice_ms(age_ms: u64, full_resolution_age_ms: u64) -> u64 {
+    if age_ms < full_resolution_age_ms {
+        SLICE_MS
+    } else {
+        SLICE_MS.max(age_ms / AGE_PER_LENGTH)
     }
 }
 

@@ -95,7 +95,8 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         token,
     };
     let facts = member.gather_facts(new_config).await?;
-    let plan = plan::plan_member(&machine::survey(None)?, &facts);
+    let kong_unit = None;
+    let plan = plan::plan_member(&machine::survey(kong_unit)?, &facts);
 
     let id = member.config.id;
     let name = format!("member/{}", member.config.id);
@@ -146,7 +147,7 @@ fn start_over_hint(config: &Config) -> String {
 fn load_existing_config(
     host: Option<&Host>,
     port: Option<u16>,
-    joins: bool,
+    wants_to_join: bool,
 ) -> Result<Config, Fault> {
     let config = Config::load(Path::new(MEMBER_CONFIG))?;
     let id = config.id;
@@ -155,13 +156,18 @@ fn load_existing_config(
     let has_other_address = host.is_some_and(|host| *host != configured_host)
         || port.is_some_and(|port| Some(port) != port_of(&url));
 
+    let is_configured_to_join = config.join.is_some();
+    // With a store, `gather_facts` checks instead that the token is from the same cluster.
+    let would_start_cluster = !is_configured_to_join && !identity::has_store(&config);
+
     let difference = if has_other_address {
         format!("this machine is member {id} with another address, {url}")
-    } else if !joins && config.join.is_some() {
+    } else if is_configured_to_join && !wants_to_join {
         format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
-    } else if joins && config.join.is_none() && !identity::has_store(&config) {
+    } else if would_start_cluster && wants_to_join {
         format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
     } else if !config.is_encrypted() && identity::load_certificates(&config)?.chain.is_empty() {
+        // A cluster that was encrypted later keeps its http:// addresses, but has certificates.
         let message = format!("this machine is member {id} of a cluster without encryption");
         return Err(conflict_error(
             message,
@@ -192,6 +198,7 @@ async fn generate_config(
         config.map(|config| (config, text))
     };
 
+    // This configuration locates the data directory. A joining member gets its real id below.
     let (config, text) = config_with_id(FIRST_MEMBER_ID)?;
     // An earlier run may have failed after it got a certificate. Its member id is reused then.
     let certificate_subject = Keys::new(identity::load_certificates(&config)?)?
@@ -208,10 +215,12 @@ async fn generate_config(
         ));
     }
 
-    match (members_to_join, certificate_subject) {
-        (None, _) => Ok((config, text)),
-        (Some(_), Some(Subject::Member(id))) => config_with_id(id),
-        (Some(_), _) => config_with_id(draw_member_id()),
+    if starts_new_cluster {
+        return Ok((config, text));
+    }
+    match certificate_subject {
+        Some(Subject::Member(id)) => config_with_id(id),
+        _ => config_with_id(draw_member_id()),
     }
 }
 
@@ -254,15 +263,8 @@ impl Member<'_> {
                 || CertificateNames::from_config(config)?.match_certificate(&certificates));
 
         match &self.token {
-            Some(token) if !is_certified => token.check().await?,
-            Some(token) if !token.is_from_cluster_of(&certificates).await? => {
-                let message = format!(
-                    "this machine is member {} of another cluster than the token's",
-                    config.id
-                );
-                return Err(conflict_error(message, &start_over_hint(config)).into());
-            }
-            Some(_) => {}
+            Some(token) if is_certified => self.ensure_same_cluster(token, &certificates).await?,
+            Some(token) => token.check().await?,
             // The first member ends with a login, which edits the user's configuration file. Fail
             // now if that file cannot be read.
             None => drop(context::load_file()?),
@@ -286,6 +288,18 @@ impl Member<'_> {
             is_first: self.token.is_none(),
             is_on_loopback: Host::parse(host_of(&self.url)?)?.is_loopback(),
         })
+    }
+
+    /// Rejects a token of another cluster than the one that issued this member's certificate.
+    async fn ensure_same_cluster(&self, token: &JoinToken, certificates: &Material) -> Outcome {
+        if token.is_from_cluster_of(certificates).await? {
+            return Ok(());
+        }
+        let message = format!(
+            "this machine is member {} of another cluster than the token's",
+            self.config.id
+        );
+        Err(conflict_error(message, &start_over_hint(&self.config)).into())
     }
 
     /// Whether this member runs already, judged by whether its ports are taken. Fails if another
@@ -342,15 +356,12 @@ impl Role for Member<'_> {
         };
         let names = CertificateNames::from_config(&self.config)?;
         let subject = Subject::Member(self.config.id);
+        // Only agents identify their installation with a nonce.
+        let nonce = String::new();
 
-        let certificates = tls::request_certificate(
-            Arc::new(Tcp),
-            &token.token,
-            &subject,
-            names.all(),
-            String::new(),
-        )
-        .await;
+        let certificates =
+            tls::request_certificate(Arc::new(Tcp), &token.token, &subject, names.all(), nonce)
+                .await;
         let certificates = certificates.map_err(|fault| token.replace_hint(fault))?;
         names.check(&certificates)?;
 

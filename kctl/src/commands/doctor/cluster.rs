@@ -140,24 +140,27 @@ fn to_finding(item: AttentionItem) -> Finding {
 
 /// Merges equal findings of several nodes, for people. Programs get each finding separately.
 fn merge_across_nodes(findings: &[Finding]) -> Vec<Finding> {
-    let mut groups: Vec<(Finding, Vec<&str>)> = Vec::new();
+    let mut groups: Vec<Vec<&Finding>> = Vec::new();
     for finding in findings {
         match groups
             .iter_mut()
-            .find(|(first, _)| differs_only_in_node(first, finding))
+            .find(|group| differs_only_in_node(group[0], finding))
         {
-            Some((_, nodes)) => nodes.extend(finding.node.as_deref()),
-            None => groups.push((
-                finding.clone(),
-                finding.node.iter().map(String::as_str).collect(),
-            )),
+            Some(group) => group.push(finding),
+            None => groups.push(vec![finding]),
         }
     }
-    let name_all_nodes = |(first, nodes): (Finding, Vec<&str>)| Finding {
-        node: first.node.as_ref().map(|_| attention::join_names(&nodes)),
-        ..first
-    };
-    groups.into_iter().map(name_all_nodes).collect()
+
+    let mut merged = Vec::new();
+    for group in groups {
+        let mut finding = group[0].clone();
+        if finding.node.is_some() {
+            let nodes: Vec<&str> = group.iter().filter_map(|f| f.node.as_deref()).collect();
+            finding.node = Some(attention::join_names(&nodes));
+        }
+        merged.push(finding);
+    }
+    merged
 }
 
 fn differs_only_in_node(first: &Finding, second: &Finding) -> bool {

@@ -39,14 +39,17 @@ pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
     let package = source::pack_chosen_plugin(source)?.package;
     let key = read_secret_key(&args.key)?;
 
-    // The statement is also the signature's trusted comment.
+    // kctl signs a short text with the plugin's name and digest, not the files themselves.
     let statement = signature::statement(&package.plugin, &package.digest());
+    let public_key = None;
+    let trusted_comment = Some(statement.trim());
+    let untrusted_comment = None;
     let signature_box = minisign::sign(
-        None,
+        public_key,
         &key,
         statement.as_bytes(),
-        Some(statement.trim()),
-        None,
+        trusted_comment,
+        untrusted_comment,
     );
     let signature_box = signature_box.map_err(|e| signing_error("cannot sign", e))?;
 
@@ -94,8 +97,8 @@ fn read_secret_key(path: &Path) -> Result<SecretKey, Fault> {
         })
 }
 
-/// Reads a key of `minisign -G -W`. It has neither a key derivation nor a checksum, and the library
-/// insists on the checksum.
+/// Reads a key without a password, as `minisign -G -W` makes it. Its key derivation and its
+/// checksum are all zeros, and the library rejects that checksum.
 fn parse_key_without_checksum(text: &str) -> Option<SecretKey> {
     let bytes = BASE64.decode(text.lines().nth(1)?.trim()).ok()?;
     // The key begins with its algorithm and its key derivation, and ends with its checksum.
@@ -133,7 +136,8 @@ fn default_signature_path(source: &Source, package: &Package) -> PathBuf {
     with_suffix(&base_path, &format!("{instance}.minisig"))
 }
 
-/// Appends to the name, which can have a version with dots.
+/// Appends `ending` to the file name. `Path::with_extension` would cut off a part of a version, as
+/// in `my-auth-1.2`.
 pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);

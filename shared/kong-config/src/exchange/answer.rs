@@ -34,10 +34,12 @@ const UNKNOWN_DIGEST: u64 = 0;
 impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
+        // Step 1: update the stored entries.
         let index = Index::new(&kong.objects);
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
 
+        // Step 2: compare.
         let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
         entries.extend(self.remaining_stored_entries(&index));
 
@@ -52,11 +54,14 @@ impl Question {
             kong,
             adopt,
         );
+
+        // Step 3: drop the changes that were not requested.
         if self.only_shown {
             ignore_tag_changes(&mut comparison);
         }
         self.retain_requested_changes(&mut comparison, &entries);
 
+        // Step 4: build the new set, with the values that step 1 has dropped.
         let mut set = self.build_set(&entries, &comparison, kong, &index);
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, kong);
@@ -96,22 +101,25 @@ impl Question {
     ///
     /// A user's new entry stays unchanged, because an unknown field there is a mistake.
     fn fit_to_releases(&mut self, kong: &KongSnapshot) -> BTreeMap<String, PackedJson> {
-        // A request that restores an earlier revision has entries that kctl once stored.
-        let is_earlier_revision = self.request.parents.is_some();
-        let earlier_entries = if is_earlier_revision {
-            &mut self.request.entries[..]
-        } else {
-            &mut []
+        let mut configs_before_fit = BTreeMap::new();
+        let mut fit_entry = |entry: &mut Entry| {
+            let id = entry.id.clone().unwrap_or_default();
+            // Of two entries with the same id, the later one counts, even if it loses nothing.
+            configs_before_fit.remove(&id);
+            if let Some(original_config) = entry.fit(&kong.schemas) {
+                configs_before_fit.insert(id, original_config);
+            }
         };
 
-        let mut configs_before_fit = BTreeMap::new();
-        for entry in self.stored.entries.iter_mut().chain(earlier_entries) {
-            let id = entry.id.clone().unwrap_or_default();
-            // An entry of the request overrides the stored one with the same id.
-            match entry.fit(&kong.schemas) {
-                Some(config) => configs_before_fit.insert(id, config),
-                None => configs_before_fit.remove(&id),
-            };
+        for entry in &mut self.stored.entries {
+            fit_entry(entry);
+        }
+        // Only a request that restores an earlier revision has `parents`. kctl once stored its
+        // entries too, perhaps for another release.
+        if self.request.parents.is_some() {
+            for entry in &mut self.request.entries {
+                fit_entry(entry);
+            }
         }
         configs_before_fit
     }
@@ -159,7 +167,7 @@ impl Question {
             // kctl owns an entity by its id, so a lost tag is no difference.
             Some(_) if change.only_adds_tag() && self.stored.owned.contains(&change.id) => false,
             Some(number) => number < requested_count,
-            // A deletion has no entry.
+            // A deletion has no entry. It is requested unless the set still has that id.
             None => !remaining_ids.contains(change.id.as_str()),
         });
 
@@ -350,10 +358,7 @@ fn forget_orphans(
         .collect();
     // If the entity is still there, its object exists too, and kctl merely may not read it.
     set.forget(|entry| {
-        orphan_ids.contains(&entry.id)
-            && !kong
-                .rows
-                .iter()
-                .any(|row| Some(&row.id) == entry.id.as_ref())
+        let is_its_entity = |row: &Row| Some(&row.id) == entry.id.as_ref();
+        orphan_ids.contains(&entry.id) && !kong.rows.iter().any(is_its_entity)
     });
 }

@@ -1,5 +1,9 @@
 //! Lists all plugin configurations: those in Kong, and those that kctl has stored but Kong lacks.
 //! Each gets a [`State`] that tells how Kong's version compares with the stored one.
+//!
+//! An *entry* is a configuration as kctl stores it; a *row* or *entity* is one that is *live* in
+//! Kong. A *scope* limits it to a service, route or consumer, whose names and ids the [`Index`]
+//! translates. A `request` in this file is a client's request through Kong.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -51,6 +55,8 @@ impl Listing {
             .iter()
             .filter_map(|problem| stored.entries.get(problem.entry)?.id.as_deref())
             .collect();
+        // Drift is a change made without kctl. Losing only kctl's tag does not count: decK drops it
+        // whenever it writes the same configuration.
         let drifted_ids: BTreeSet<&str> = comparison
             .changes
             .iter()

@@ -1,8 +1,9 @@
 //! Old names of fields, which Kong calls shorthand fields.
 //!
-//! Kong translates them with functions, which the schema's answer leaves out. Where the value goes
-//! follows from, in this order: `deprecation.replaced_with` (since 3.9), the deprecation message,
-//! `translate_backwards` (3.6 to 3.8), and for the oldest names the tables below.
+//! For example, `redis_host` is an old name of `redis.host`. Kong translates such names with Lua
+//! functions, which the Admin API leaves out of a schema. So kctl infers the new name from, in this
+//! order: `deprecation.replaced_with` (since 3.9), the deprecation message, `translate_backwards`
+//! (3.6 to 3.8), and for the oldest names the tables below.
 
 use std::collections::BTreeMap;
 
@@ -56,12 +57,13 @@ const IGNORED_SUFFIXES: [&str; 4] = [
 ];
 
 impl Alias {
-    pub(super) fn parse(name: &str, value: &Value, fields: &BTreeMap<String, Field>) -> Self {
+    /// Parses the shorthand field `name`. `fields` are the regular fields of the same record.
+    pub(super) fn parse(name: &str, definition: &Value, fields: &BTreeMap<String, Field>) -> Self {
         let record = Record {
             fields: fields.clone(),
             aliases: BTreeMap::new(),
         };
-        let paths = find_new_paths(name, value, &record);
+        let paths = find_new_paths(name, definition, &record);
         let target = if !paths.is_empty() {
             AliasTarget::At(paths)
         } else if IGNORED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
@@ -70,7 +72,7 @@ impl Alias {
             AliasTarget::Unknown
         };
         Self {
-            field: Field::parse(value),
+            field: Field::parse(definition),
             target,
         }
     }

@@ -2,6 +2,10 @@
 //!
 //! [`Keys`] holds the rustls configurations that were built from a process's [`Material`]. A
 //! renewal replaces them for new connections; open connections are not affected.
+//!
+//! The material has the process's private `key`, its certificate `chain`, the `trusted`
+//! authorities, and `pins`: the fingerprints of further trusted authorities. A *member* is a server
+//! of the control plane.
 
 use std::fmt;
 use std::io;
@@ -218,7 +222,8 @@ impl Keys {
         parse_holder(chain.first()?).ok()
     }
 
-    /// See [`Material::always`].
+    /// Whether members speak TLS even at `http://` addresses, because the cluster was encrypted
+    /// after it was created.
     pub fn always_encrypts(&self) -> bool {
         self.loaded().material.always
     }

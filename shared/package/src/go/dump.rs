@@ -26,6 +26,7 @@ const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 /// The user and group `nobody`.
 const NOBODY: (u32, u32) = (65_534, 65_534);
 
+/// The normalized output of `-dump`. It describes exactly one plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dump(Value);
 
@@ -35,7 +36,7 @@ impl Dump {
         Self::parse(package.file(DUMP_FILE)?).ok()
     }
 
-    /// Drops what differs from run to run: the order of keys, and the socket.
+    /// Parses a dump, and drops what differs from run to run: the order of keys, and the socket.
     ///
     /// # Errors
     /// What is wrong, as a sentence without its subject.

@@ -40,6 +40,7 @@ struct GoFiles {
     files: BTreeMap<String, Vec<u8>>,
     /// Directories with Go sources.
     source_dirs: BTreeSet<String>,
+    /// How many directory entries were visited. Those beyond [`MAX_ENTRIES`] are ignored.
     entry_count: usize,
 }
 
@@ -60,7 +61,7 @@ struct PluginBuilds {
 /// invalid name.
 pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>, Fault> {
     let mut go_files = GoFiles::read(path)?;
-    let dump = go_files.take_file(DUMP_FILE);
+    let dump_file = go_files.take_file(DUMP_FILE);
     let declaration = go_files.take_file(DECLARATION_FILE);
     let builds = go_files.choose_plugin(options.name.as_ref())?;
     let Some(PluginBuilds { stem, executables }) = builds else {
@@ -70,11 +71,8 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
         };
     };
 
-    let dump = match dump {
-        Some(text) => Dump::parse(&text).map_err(|why| {
-            Fault::new(Code::NO_PLUGIN_FOUND, format!("{DUMP_FILE} {why}"))
-                .hint("delete it, or write it again with -dump")
-        })?,
+    let dump = match dump_file {
+        Some(text) => parse_dump_file(&text)?,
         None => {
             let name = match &options.name {
                 Some(name) => name.clone(),
@@ -90,6 +88,7 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     }
 
     let mut files = vec![(DUMP_FILE.to_owned(), dump.to_bytes())];
+    // For each executable: its path in the artifact, and its path in the user's source.
     let mut origins = Vec::new();
     files.extend(declaration.map(|bytes| (DECLARATION_FILE.to_owned(), bytes)));
     for (architecture, origin) in executables {
@@ -109,7 +108,14 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     }))
 }
 
-/// Whether the content of a file that begins with `head` matters.
+fn parse_dump_file(text: &[u8]) -> Result<Dump, Fault> {
+    Dump::parse(text).map_err(|why| {
+        Fault::new(Code::NO_PLUGIN_FOUND, format!("{DUMP_FILE} {why}"))
+            .hint("delete it, or write it again with -dump")
+    })
+}
+
+/// Whether the file is a program or one of kctl's own files. `head` has its first bytes.
 pub fn is_relevant_file(path: &str, head: &[u8]) -> bool {
     let name = path::file_name(path);
     let is_program = Format::of(head).is_some() && !path::is_native_library(path);
@@ -123,12 +129,14 @@ impl GoFiles {
         if path.is_dir() {
             go_files.walk(path, "")?;
         } else if path.is_file() {
-            go_files.add_file(path, &name)?;
-            if !go_files.files.is_empty() {
-                // The user named this program. It may be compressed, which hides `GO_PDK_MARKER`.
+            go_files.add_file_if_relevant(path, &name)?;
+            let was_added = go_files.files.contains_key(&*name);
+            if was_added {
+                // The user named this program, so skip the search for `GO_PDK_MARKER` below. A
+                // compressed executable would hide it.
                 return Ok(go_files);
             }
-            go_files.unpack(path);
+            go_files.add_archive(path);
         }
 
         let is_kctl_file =
@@ -151,13 +159,13 @@ impl GoFiles {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 self.walk(&entry.path(), &format!("{prefix}{name}/"))?;
             } else if entry.path().is_file() {
-                self.add_file(&entry.path(), &format!("{prefix}{name}"))?;
+                self.add_file_if_relevant(&entry.path(), &format!("{prefix}{name}"))?;
             }
         }
         Ok(())
     }
 
-    fn add_file(&mut self, real_path: &Path, path: &str) -> Result<(), Fault> {
+    fn add_file_if_relevant(&mut self, real_path: &Path, path: &str) -> Result<(), Fault> {
         let to_fault = |error: io::Error| read_error(&error, path);
         self.record_source_dir(path);
         let Ok(file) = File::open(real_path) else {
@@ -184,8 +192,9 @@ impl GoFiles {
         Ok(())
     }
 
-    /// Adds the files of an archive. Ignores errors, because the reader for Lua has reported them.
-    fn unpack(&mut self, path: &Path) {
+    /// Adds the files of an archive. Ignores errors: kctl has first tried to read the same archive
+    /// as a plugin in Lua, which reports them.
+    fn add_archive(&mut self, path: &Path) {
         let mut tree = Tree::for_executables();
         let mut unpack_budget = MAX_ARTIFACT + MAX_UNPACKED;
         if !File::open(path)

@@ -154,11 +154,14 @@ fn print_reports(
             .print_text(&format!("{:#}\n", lint::render_sarif(&lint_reports)))?,
         Format::Table | Format::Wide => {
             let notes = args.notes || ctx.printer.format == Format::Wide;
-            let text = render_text(reports, group_count > 1, notes);
+            let with_groups = group_count > 1;
+            let text = render_text(reports, with_groups, notes);
             let target = args.linter.kong.unwrap_or_default();
-            let last_line = summarize(&lint_reports, target, silent_nodes.is_empty());
+            let all_nodes_report = silent_nodes.is_empty();
+            let last_line = summarize(&lint_reports, target, all_nodes_report);
             ctx.printer.print_text(&format!("{text}{last_line}\n"))?;
         }
+        // Tables are handled above, so the closure for them returns nothing.
         _ => ctx.printer.print_list(
             reports,
             |installed| installed.report.plugin.clone(),
@@ -231,6 +234,8 @@ fn report_unmanaged_plugins<'a>(
     group: &'a str,
     nodes: &[&'a NodeView],
 ) -> Vec<InstalledReport<'a>> {
+    // `node.found` lists a node's unmanaged plugins. Keep the first description of each plugin, and
+    // the ids of all nodes that have it.
     let mut plugins_by_name: BTreeMap<&str, (&FoundPluginView, Vec<&str>)> = BTreeMap::new();
     for node in nodes {
         for plugin in &node.found {
@@ -273,7 +278,8 @@ fn ids<'a>(nodes: &[&'a NodeView]) -> Vec<&'a str> {
     nodes.iter().map(|node| node.id.as_str()).collect()
 }
 
-/// Whether the node's list of plugins is unknown or out of date.
+/// Whether the node's list of plugins is unknown or out of date: it has not reported its Kong yet,
+/// or has missed heartbeats (`Suspect`, and later `Lost`).
 fn is_silent(node: &NodeView) -> bool {
     node.kong_state.is_empty()
         || matches!(

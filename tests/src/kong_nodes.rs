@@ -1,7 +1,9 @@
 //! Acts on the Kongs of a development cluster: runs their commands, changes their configuration,
 //! creates a route, and takes a plugin through its whole life cycle.
 //!
-//! A `node` is an entry of `dev.json`; see [`crate::cluster`].
+//! A `node` is a JSON object from the cluster's `dev.json`. It has the paths of Kong's executable
+//! (`kong`), `prefix` and `conf`, and the URL of its Admin API (`admin`). Calling `.ok()` on kctl's
+//! output asserts that the command succeeded.
 
 use std::fs;
 use std::path::Path;
@@ -32,8 +34,8 @@ pub fn run_kong(node: &Value, args: &[&str]) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-/// Stops a node's Kong. `kong stop` returns when the pid file is gone, which is shortly before the
-/// end.
+/// Stops a node's Kong and waits for its master to exit. `kong stop` alone returns earlier, as soon
+/// as the pid file is gone.
 pub fn stop_kong(node: &Value) {
     let master =
         fs::read_to_string(Path::new(str_field(node, "prefix")).join("pids/nginx.pid")).unwrap();
@@ -69,8 +71,9 @@ pub fn restart_with_settings(node: &Value, settings: &[(&str, &str)]) {
     assert!(output.contains("Kong started"), "{output}");
 }
 
-/// Waits until each proxy's responses carry this version of the plugin. Control planes of a hybrid
-/// setup have no proxy.
+/// Waits until each proxy's responses carry this version in `x-tried`, the header that the test
+/// plugins set. With `None`, the header must be absent. Control planes of a hybrid setup have no
+/// proxy.
 pub fn wait_until_served(nodes: &[Value], version: Option<&str>) {
     let proxies: Vec<&Value> = nodes
         .iter()

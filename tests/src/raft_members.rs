@@ -77,9 +77,12 @@ impl Members {
         let dir = self.dir.join(id.to_string());
         let mut config = ConsensusConfig::new(id, dir, self.addresses.clone());
         config.snapshot_every = self.snapshot_every;
+        let allow_insecure = false;
         // A member that was just stopped releases its store only when its last task has ended.
         let (consensus, service) = loop {
-            match Consensus::open(config.clone(), &Sled, dialer(Arc::new(Tcp), false)).await {
+            match Consensus::open(config.clone(), &Sled, dialer(Arc::new(Tcp), allow_insecure))
+                .await
+            {
                 Err(fault) if fault.code == Code::STORE_IN_USE => {
                     tokio::time::sleep(STORE_RETRY_INTERVAL).await;
                 }

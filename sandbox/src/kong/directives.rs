@@ -1,7 +1,7 @@
 //! Handles the nginx directives that `nginx_<block>_<directive>` settings inject.
 //!
-//! The stand-in rejects unknown directives as `nginx -t` would. It also reads shared dictionaries
-//! and a simple check of a header from them.
+//! The stand-in, our imitation of Kong, runs no nginx. It rejects unknown directives as `nginx -t`
+//! would, and imitates two: `lua_shared_dict`, and an `if` that requires a request header.
 
 use std::path::Path;
 

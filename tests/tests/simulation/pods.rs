@@ -6,6 +6,10 @@
 //!
 //! A *schedule* is the run of one seed. In a *round*, every process works and every message
 //! arrives.
+//!
+//! A *nonce* identifies one installation of an agent, and so tells apart pods with the same name. A
+//! pod is *unaccepted* while the cluster has another nonce under its name. The *ledger* is the
+//! agent's state file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +24,7 @@ use kctl_shared::nonce;
 use kctl_shared::spec::NodeSpec;
 use kctl_shared::time::Timestamp;
 use rand::RngExt as _;
+use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 
 use super::agent::{Agent, plugins_in_use};
@@ -69,6 +74,34 @@ const COPIED_DISK_CHANCE: f64 = 0.3;
 const CLOSE_STREAM_CHANCE: f64 = 0.7;
 const PROMPT_GOODBYE_CHANCE: f64 = 0.6;
 
+#[derive(Clone, Copy)]
+enum PodEvent {
+    AddNode,
+    RestartContainer,
+    Stop,
+    CrashAndRestart,
+    Vanish,
+    CutOff,
+    Replace,
+    StopAll,
+}
+
+impl PodEvent {
+    /// The width of each range is the weight of its event.
+    fn draw(rng: &mut SmallRng) -> Self {
+        match rng.random_range(0..20) {
+            0..5 => Self::AddNode,
+            5..8 => Self::RestartContainer,
+            8..10 => Self::Stop,
+            10..12 => Self::CrashAndRestart,
+            12 => Self::Vanish,
+            13..17 => Self::CutOff,
+            17..19 => Self::Replace,
+            _ => Self::StopAll,
+        }
+    }
+}
+
 /// How a schedule uses pods, and the pods that are not running normally.
 #[derive(Debug, Default)]
 pub struct Pods {
@@ -87,6 +120,7 @@ pub struct Pods {
 
 impl Pods {
     /// Every fifth seed has pods. These seeds cycle through all combinations of the two settings.
+    /// Regression seeds get none, because pods would change the runs that they reproduce.
     pub fn of(seed: u64) -> Self {
         if seed % 5 != 4 || super::REGRESSION_SEEDS.contains(&seed) {
             return Self::default();
@@ -172,7 +206,8 @@ impl World {
         Ok(true)
     }
 
-    /// What happens to pods in a round without new faults.
+    /// Reconnects the pods whose absence is over. Once faults have stopped, it also closes dead
+    /// streams and delivers a goodbye, which [`Self::churn_pods`] does only by chance.
     pub fn update_pods(&mut self) {
         self.end_absences();
         if !self.chaos {
@@ -199,7 +234,8 @@ impl World {
     fn random_pod_event(&mut self) {
         let has_room = self.nodes.len() < MAX_NODES;
         let pods: Vec<_> = self.nodes.keys().filter(|id| is_pod(id)).cloned().collect();
-        // Prefer the first pod, because it is most often the canary or the applier.
+        // Prefer the first pod: it is most often the node that changes first in a rollout, or the
+        // one that writes to Kong's database.
         let random_choice = pods.iter().choose(&mut self.rng);
         let pod = if self.rng.random_bool(FIRST_POD_CHANCE) {
             pods.first()
@@ -207,19 +243,18 @@ impl World {
             random_choice
         };
 
-        // The width of each range is the weight of its event.
-        match (self.rng.random_range(0..20), pod) {
-            (0..5, _) if has_room => self.join(),
-            (5..8, _) if has_room => self.restart_container(),
-            (8 | 9, Some(id)) => self.end_pod(id, "pod stopped", Some(Departure::Stopped)),
-            (10 | 11, Some(id)) => {
+        match (PodEvent::draw(&mut self.rng), pod) {
+            (PodEvent::AddNode, _) if has_room => self.join(),
+            (PodEvent::RestartContainer, _) if has_room => self.restart_container(),
+            (PodEvent::Stop, Some(id)) => self.end_pod(id, "pod stopped", Some(Departure::Stopped)),
+            (PodEvent::CrashAndRestart, Some(id)) => {
                 self.end_pod(id, "pod crashed", Some(Departure::Crashed));
                 self.restart_container();
             }
-            (12, Some(id)) => self.end_pod(id, "pod vanished", None),
-            (13..17, Some(id)) => self.cut_off_pod(id),
-            (17 | 18, Some(id)) => self.replace_pod(id),
-            (19, Some(_)) => {
+            (PodEvent::Vanish, Some(id)) => self.end_pod(id, "pod vanished", None),
+            (PodEvent::CutOff, Some(id)) => self.cut_off_pod(id),
+            (PodEvent::Replace, Some(id)) => self.replace_pod(id),
+            (PodEvent::StopAll, Some(_)) => {
                 for id in &pods {
                     self.end_pod(id, "pod stopped", Some(Departure::Stopped));
                 }
@@ -310,7 +345,8 @@ impl World {
         // An installation that was decommissioned gets no new spec, and boots with its last one.
         let is_revoked = state.gone.get(&id).is_some_and(|gone| gone.nonce == nonce);
         let ledger = &mut node.agent.process.as_mut().unwrap().ledger;
-        if !is_revoked && ledger.admits(&offered) == Ok(true) {
+        let is_newer_spec = ledger.admits(&offered) == Ok(true);
+        if is_newer_spec && !is_revoked {
             ledger.follow(offered);
         }
         node.agent.ledger = ledger.clone();
@@ -461,8 +497,9 @@ impl World {
     }
 }
 
-/// Checks that a new pod boots with the spec that its arrival would give it, although that is
-/// computed from an excerpt of the state.
+/// Checks that a new pod boots with the spec that it would get after registering, apart from tasks.
+/// `boot_spec` predicts that spec from an excerpt of the state; this check registers the pod in a
+/// full copy.
 fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, offered: &NodeSpec) {
     let has_arrived = state
         .nodes

@@ -5,7 +5,7 @@
 //!
 //! The user keeps an *expectation* in the shared [`World`]: what it has requested, and what should
 //! be installed. The invariants compare the nodes with that. An *entity* is a plugin configuration
-//! in Kong.
+//! in Kong. Labels such as `I9` name the invariants in ARCHITECTURE.md.
 
 mod calls;
 mod verify;
@@ -66,11 +66,12 @@ impl std::fmt::Debug for Person {
 
 impl Person {
     pub fn new(plugin: &str, world: SharedWorld, rng: SmallRng) -> Self {
+        let allow_insecure = true;
         Self {
             plugin: plugin.parse().expect("a valid name"),
             world,
             rng,
-            dialer: dialer(Arc::new(SimulatedNetwork), true),
+            dialer: dialer(Arc::new(SimulatedNetwork), allow_insecure),
             leader: url(MEMBERS[0]),
             failed_calls: 0,
             minor: 0,
@@ -142,7 +143,7 @@ impl Person {
     ) -> Result<Option<OperationView>, Violation> {
         let installed = self.world().expectation(&self.plugin).installed;
         let request_id = uuid(self.rng.random());
-        let (request, id) = match installed {
+        let (request, operation_id) = match installed {
             Some(digest) if self.rng.random_bool(REMOVE_PROBABILITY) => {
                 self.record_request(PluginRequest::Remove(digest));
                 (
@@ -160,7 +161,7 @@ impl Person {
                 )
             }
         };
-        let Some(id) = id else {
+        let Some(id) = operation_id else {
             self.world().expectation(&self.plugin).request = None;
             return Ok(None);
         };
@@ -225,25 +226,17 @@ impl Person {
 
         // A successful removal deletes the entities. After any other result they must still exist.
         let is_removed = view.phase == "Succeeded" && matches!(request, PluginRequest::Remove(_));
-        let unexpected_entity = if is_removed {
-            entity_ids
-                .iter()
-                .find(|id| world.entities.contains_key(*id))
-        } else {
-            entity_ids
-                .iter()
-                .find(|id| !world.entities.contains_key(*id))
-        };
-        if let Some(id) = unexpected_entity {
-            let presence = if is_removed {
-                "is there"
-            } else {
-                "is not there"
-            };
-            world.report_violation(
-                "I9",
-                format!("{id} of {} {presence} after {outcome}", self.plugin),
-            );
+        let should_exist = !is_removed;
+        for id in &entity_ids {
+            let exists = world.entities.contains_key(id);
+            if exists != should_exist {
+                let presence = if exists { "is there" } else { "is not there" };
+                world.report_violation(
+                    "I9",
+                    format!("{id} of {} {presence} after {outcome}", self.plugin),
+                );
+                return;
+            }
         }
     }
 

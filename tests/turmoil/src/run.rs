@@ -44,7 +44,7 @@ const TICK: Duration = Duration::from_millis(10);
 const CHAOS_MS: std::ops::Range<u64> = 12_000..30_000;
 /// After the faults everything must converge within so many milliseconds.
 const CONVERGENCE_TIMEOUT_MS: u64 = 400_000;
-/// The ledgers are checked only once in so many steps.
+/// Reading the agents' state files (ledgers) is slow, so it happens once in so many steps.
 const STEPS_PER_LEDGER_CHECK: u64 = 20;
 /// Stack size of a run. Futures of a debug build are large.
 const STACK_BYTES: usize = 64 << 20;
@@ -133,7 +133,8 @@ fn run_seed(seed: u64) -> Outcome {
     let root = create_run_dir();
     let mut nodes = BTreeMap::new();
     for (index, name) in NODES.into_iter().enumerate() {
-        let node = Node::new(name, index < NODES_WITH_ADMIN_API, root.path());
+        let has_admin_api = index < NODES_WITH_ADMIN_API;
+        let node = Node::new(name, has_admin_api, root.path());
         nodes.insert(name.to_owned(), node);
     }
 
@@ -156,6 +157,7 @@ fn run_seed(seed: u64) -> Outcome {
         let world = world.clone();
         sim.client(name, async move {
             if let Err(violation) = person.run().await {
+                // The text of the violation already names its invariant.
                 lock(&world).report_violation("", violation);
             }
             Ok(())
@@ -202,7 +204,7 @@ fn run_steps(
 ) -> Result<(), String> {
     let mut checker = DiskChecker::default();
     for step in 0_u64.. {
-        let done = sim.step().map_err(|e| format!("a host ended: {e}"))?;
+        let are_users_done = sim.step().map_err(|e| format!("a host ended: {e}"))?;
         LAST_STEP_MS.set(u64::try_from(sim.since_epoch().as_millis()).unwrap_or(u64::MAX));
 
         let now = now_ms();
@@ -220,7 +222,7 @@ fn run_steps(
         if let Some(first) = PANICS.with_borrow_mut(|panics| panics.drain(..).next()) {
             return Err(format!("panic: {first}"));
         }
-        if lock(world).violated.is_some() || done {
+        if lock(world).violated.is_some() || are_users_done {
             return Ok(());
         }
         if now > chaos_ms + CONVERGENCE_TIMEOUT_MS {

@@ -1,4 +1,4 @@
-//! The Admin API's errors, numbered and worded as Kong's datastore layer does.
+//! The errors of the simulated Kong's Admin API, numbered and worded as in the real Kong.
 
 use std::io;
 

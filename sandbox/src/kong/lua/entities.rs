@@ -78,15 +78,16 @@ impl Engine {
 
     /// Validates and completes a new entity.
     pub fn insert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
-        self.complete(kind, input, "insert")
+        self.complete_for_write(kind, input, "insert")
     }
 
     /// Validates and completes an entity that replaces another, if there is one.
     pub fn upsert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
-        self.complete(kind, input, "upsert")
+        self.complete_for_write(kind, input, "upsert")
     }
 
-    fn complete(
+    /// `context` is Kong's name for the write: `insert` or `upsert`.
+    fn complete_for_write(
         &self,
         kind: &str,
         input: &EntityInput<'_>,

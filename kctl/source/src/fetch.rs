@@ -9,6 +9,9 @@
 //! - A named rock that has a plugin is downloaded. Any other rock is a *library*. That is only
 //!   noted, because the dependency solver chooses its version later.
 //!
+//! The first source is the command's main one: `--sha256` applies to it, and it must be a plugin.
+//! If the user has named libraries first, a plugin is moved to the front at the end.
+//!
 //! A *lock* lists exact rocks with their digests. Every download must match an existing lock
 //! (`catalog.lock`), and is recorded in a new one (`new_lock`).
 
@@ -42,11 +45,12 @@ pub struct FetchedSources {
     pub(super) new_lock: Lock,
     /// Downloads the rocks, and checks them against an existing lock.
     pub(super) catalog: Catalog,
-    /// The servers from which the installed rocks came.
+    /// The servers from which the installed rocks came. Their upgrades come from there too.
     pub(super) origins: Origins,
     /// The libraries that the command names. The solver chooses their versions later.
     pub(super) libraries: Vec<NamedLibrary>,
-    /// Where to write the lock, once the command has succeeded.
+    /// Where to write the lock, once the command has succeeded. `None` without `--lock`, or if the
+    /// command follows an existing lock.
     pub lock_path: Option<PathBuf>,
 }
 
@@ -87,52 +91,91 @@ impl FetchedSources {
             references,
             origins,
         } = request;
-        let mut fetched = Self {
-            catalog: Catalog::new(Servers::open(&options.servers, host)?),
-            origins,
-            new_lock: Lock::default(),
-            lock_path: options.lock.clone(),
-            options,
-            sources: Vec::new(),
-            rocks: Vec::new(),
-            libraries: Vec::new(),
-        };
-        fetched.origins.set_target(&fetched.options.choice);
-        fetched
-            .new_lock
-            .provided
-            .extend(fetched.options.provided.iter().cloned());
-        fetched.read_lock(&references)?;
+        let mut fetched = Self::without_sources(options, origins, host)?;
+        if let Some(file) = read_lock_file(fetched.lock_path.as_deref())? {
+            fetched.note_provided_rocks(&file.lock);
+            if fetched.options.renews_lock {
+                ensure_command_covers_lock(&references, &file)?;
+                fetched.keep_origins_of(&file.lock);
+            } else {
+                fetched.follow_lock(file)?;
+            }
+        }
 
         let has_several_sources = references.len() > 1;
-        // `choices` are the plugins that the caller wants from a source, if it has named any.
-        for (reference, choices) in references {
-            if let Some(choice) = choices.first() {
-                fetched.origins.set_target(choice);
-            }
-
-            match reference {
-                Reference::Path(path) => fetched.add_file(path, None).await?,
-                Reference::Url(url) => fetched.add_url(&url).await?,
-                Reference::Rock(wanted) => {
-                    // The only source must be a plugin, and so must one that was added as a plugin.
-                    let role = if has_several_sources && choices.is_empty() {
-                        RockRole::PluginOrLibrary
-                    } else {
-                        RockRole::Plugin
-                    };
-                    fetched.add_rock(wanted, role).await?
-                }
-            }
-            if let Some(last) = fetched.sources.last_mut() {
-                last.choices.extend(choices);
-            }
+        for (reference, chosen_plugins) in references {
+            // A rock is no library if it is the only source, or if plugins are chosen from it.
+            let role = if has_several_sources && chosen_plugins.is_empty() {
+                RockRole::PluginOrLibrary
+            } else {
+                RockRole::Plugin
+            };
+            fetched
+                .add_reference(reference, chosen_plugins, role)
+                .await?;
         }
 
         if has_several_sources {
             fetched.begin_with_plugin().await?;
         }
         Ok(fetched)
+    }
+
+    fn without_sources(
+        options: Options,
+        mut origins: Origins,
+        host: &'static dyn Host,
+    ) -> Result<Self, Fault> {
+        let catalog = Catalog::new(Servers::open(&options.servers, host)?);
+        // The target is the installed plugin that the command replaces. Its server is preferred.
+        origins.set_target(&options.choice);
+        let mut new_lock = Lock::default();
+        new_lock.provided.extend(options.provided.iter().cloned());
+        Ok(Self {
+            catalog,
+            origins,
+            new_lock,
+            lock_path: options.lock.clone(),
+            options,
+            sources: Vec::new(),
+            rocks: Vec::new(),
+            libraries: Vec::new(),
+        })
+    }
+
+    /// Adds one argument of the command. `chosen_plugins` are the plugins that the caller wants
+    /// from it, if it has named any.
+    async fn add_reference(
+        &mut self,
+        reference: Reference,
+        chosen_plugins: Vec<PluginChoice>,
+        role: RockRole,
+    ) -> Result<(), FetchError> {
+        if let Some(replaced_plugin) = chosen_plugins.first() {
+            self.origins.set_target(replaced_plugin);
+        }
+        match reference {
+            Reference::Path(path) => self.add_file(path, None).await?,
+            Reference::Url(url) => self.add_url(&url).await?,
+            Reference::Rock(wanted) => self.add_rock(wanted, role).await?,
+        }
+        if let Some(added_source) = self.sources.last_mut() {
+            added_source.choices.extend(chosen_plugins);
+        }
+        Ok(())
+    }
+
+    fn is_adding_first_source(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// The digest that `--sha256` requires of the source that is being added.
+    fn required_digest(&self) -> Option<Digest> {
+        if self.is_adding_first_source() {
+            self.options.sha256
+        } else {
+            None
+        }
     }
 
     /// Makes a plugin the first source, and gives it the libraries that were named before any
@@ -156,15 +199,13 @@ impl FetchedSources {
     }
 
     /// For a command without any plugin: makes the first named rock the first source, so that
-    /// packing explains why that rock is not a plugin. The former first source moves to the end.
+    /// packing explains why that rock is not a plugin.
     async fn treat_first_library_as_plugin(&mut self) -> Result<(), Fault> {
         let library = self.libraries.remove(0);
-        let mut other_sources = std::mem::take(&mut self.sources);
-        self.add_plugin(&library.requirement).await?;
-        if !other_sources.is_empty() {
-            other_sources.rotate_left(1);
-        }
-        self.sources.extend(other_sources);
+        self.add_plugin(&library.requirement, self.options.sha256)
+            .await?;
+        let added_at = self.sources.len() - 1;
+        self.sources.swap(0, added_at);
         Ok(())
     }
 
@@ -183,30 +224,22 @@ impl FetchedSources {
         lock
     }
 
-    /// Reads the file of `--lock`, if it exists. Except in an upgrade, it then decides the version
-    /// of every rock, and is not written again.
-    fn read_lock(&mut self, references: &[(Reference, Vec<PluginChoice>)]) -> Result<(), Fault> {
-        let Some(path) = self.lock_path.as_ref().filter(|path| path.exists()) else {
-            return Ok(());
-        };
-        let label = format!("the lock {}", path.display());
-        let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
+    /// Copies the lock's *provided* rocks to the new lock. These are the rocks that the nodes have
+    /// already.
+    fn note_provided_rocks(&mut self, lock: &Lock) {
         self.new_lock.provided.extend(lock.provided.iter().cloned());
-        let file = LockFile {
-            label,
-            lock,
-            is_bundled: false,
-        };
+    }
+
+    /// Remembers the servers of the lock's rocks, for an upgrade that chooses new versions.
+    fn keep_origins_of(&mut self, lock: &Lock) {
+        self.origins
+            .others
+            .extend(lock.rocks.iter().map(rocks::origin));
+    }
+
+    /// Lets the lock decide the version of every rock. Its file is then not written again.
+    fn follow_lock(&mut self, file: LockFile) -> Result<(), Fault> {
         let locked_rocks = &file.lock.rocks;
-
-        // An upgrade chooses new versions, and keeps only the lock's servers.
-        if self.options.renews_lock {
-            self.origins
-                .others
-                .extend(locked_rocks.iter().map(rocks::origin));
-            return ensure_command_covers_lock(references, &file);
-        }
-
         // Unless the user chose servers, use those that the lock was made with.
         if !self.catalog.servers.is_chosen_by_user() && !locked_rocks.is_empty() {
             let servers = locked_rocks
@@ -236,6 +269,7 @@ impl FetchedSources {
             .await?;
 
         let sha256 = Digest::of(&answer.body);
+        // A bundle's lock covers only the bundle's rocks, not the command's other downloads.
         if let Some(file) = &self.catalog.lock
             && !file.is_bundled
         {
@@ -256,10 +290,7 @@ impl FetchedSources {
 
     /// Adds a directory, archive, rockspec or bundle. `server` is where it was downloaded from.
     async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Result<(), FetchError> {
-        // --sha256 applies only to the first source.
-        if self.sources.is_empty()
-            && let Some(wanted) = self.options.sha256
-        {
+        if let Some(wanted) = self.required_digest() {
             download::check_file_digest(&path, wanted)?;
         }
 
@@ -286,6 +317,7 @@ impl FetchedSources {
         else {
             return false;
         };
+        // The rockspec's list of files decides nothing if it is ignored, or if a build runs first.
         let will_build = info.needs_build.is_some() && self.options.allow_build;
         if self.options.load.ignore_rockspec || will_build {
             return false;
@@ -331,7 +363,7 @@ impl FetchedSources {
             .catalog
             .fetch_with_sources(&name, &version, WantedBy::Command)
             .await?;
-        let is_plugin = self.sources.is_empty() || self.has_plugin(&rock);
+        let is_plugin = self.is_adding_first_source() || self.has_plugin(&rock);
         // It has no origin, because it was not found by its name on a rocks server.
         let published = is_plugin.then(|| PublishedRock {
             origin: None,
@@ -352,7 +384,7 @@ impl FetchedSources {
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
-        if !self.sources.is_empty() {
+        if !self.is_adding_first_source() {
             let message =
                 format!("{name} is a bundle, and has to be the first source of its command");
             let hint = "install each bundle with a command of its own";
@@ -385,7 +417,8 @@ impl FetchedSources {
         self.catalog
             .servers
             .replace(vec![Server::bundle(name, directory)]);
-        self.new_lock.provided.extend(lock.provided.iter().cloned());
+        self.note_provided_rocks(&lock);
+        // The file of `--lock` takes precedence over the bundle's own lock.
         self.catalog.lock.get_or_insert(LockFile {
             label,
             lock,
@@ -422,21 +455,25 @@ impl FetchedSources {
             });
             return Ok(());
         }
-        Ok(self.add_plugin(&wanted).await?)
+        let required_digest = self.required_digest();
+        Ok(self.add_plugin(&wanted, required_digest).await?)
     }
 
-    async fn add_plugin(&mut self, wanted: &Requirement) -> Result<(), Fault> {
+    /// Downloads a rock by its name, and appends it to the sources as a plugin.
+    async fn add_plugin(
+        &mut self,
+        wanted: &Requirement,
+        required_digest: Option<Digest>,
+    ) -> Result<(), Fault> {
         let version = self.choose_version(wanted).await?;
         let rock = self
             .catalog
             .fetch_with_sources(&wanted.full_name(), &version, WantedBy::Command)
             .await?;
 
-        // --sha256 applies only to the first source. For a bundle, `add_file` has checked it.
-        let is_bundled = rock.server.is_bundle();
-        if self.sources.is_empty()
-            && !is_bundled
-            && let Some(sha256) = self.options.sha256
+        // The digest of a bundle is that of the whole archive, which `add_file` has checked.
+        if !rock.server.is_bundle()
+            && let Some(sha256) = required_digest
         {
             download::check_digest(&rock.entry.file, rock.entry.sha256, sha256)?;
         }
@@ -497,6 +534,7 @@ impl FetchedSources {
         let name = wanted.full_name();
         let version = self.choose_version(wanted).await?;
         let rock = self.catalog.fetch(&name, &version).await?;
+        // A rock that must be built counts as a library, without a look at its sources.
         if rock.info.needs_build.is_some() {
             return Ok(false);
         }
@@ -521,6 +559,21 @@ impl FetchedSources {
         rock.contents(self.catalog.lua())
             .is_ok_and(|contents| !contents.plugins().is_empty())
     }
+}
+
+/// Reads the file of `--lock`. Returns `None` without that option, or if the file is yet to be
+/// written.
+fn read_lock_file(path: Option<&Path>) -> Result<Option<LockFile>, Fault> {
+    let Some(path) = path.filter(|path| path.exists()) else {
+        return Ok(None);
+    };
+    let label = format!("the lock {}", path.display());
+    let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
+    Ok(Some(LockFile {
+        label,
+        lock,
+        is_bundled: false,
+    }))
 }
 
 /// Fails unless the lock lists this URL with this digest.

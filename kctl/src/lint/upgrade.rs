@@ -49,20 +49,22 @@ impl UpgradeCheck<'_> {
             .transpose()?;
         let mut report = check_package(&loaded, &self.target.into(), self.policies)?;
 
-        // A module of another release is reported with that release.
+        // `MODULE_TAKEN` means that Kong ships a module of the same name. For a borrowed module,
+        // only the report of the release that brings it says so.
         let is_borrowed = |finding: &Finding| {
             borrowed_files
                 .iter()
                 .any(|file| file.entry.path == finding.file)
         };
         let mut findings = std::mem::take(&mut report.findings);
-        findings.retain(|finding| finding.rule != Code::MODULE_TAKEN || !is_borrowed(finding));
+        findings.retain(|finding| !(finding.rule == Code::MODULE_TAKEN && is_borrowed(finding)));
         for finding in &mut findings {
             self.adjust_severity(finding, current_report.as_ref());
         }
         findings.extend(self.check_name_is_free(&package.plugin));
         findings.extend(self.check_version_is_known());
 
+        // Name the release by its own digest, without the borrowed files.
         report.digest = package.digest().to_string();
         Ok(report.with_findings(findings))
     }

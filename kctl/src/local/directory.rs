@@ -161,7 +161,8 @@ impl Directory {
         let mut attempt = LockFile::try_take(root);
         if let Err(TryLockError::WouldBlock) = attempt {
             eprintln!("… waiting for another command that uses {}", root.display());
-            attempt = LockFile::take(root, || true);
+            let keep_waiting = || true;
+            attempt = LockFile::take(root, keep_waiting);
         }
         let lock = attempt.map_err(|error| directory_error(root, io::Error::from(error)))?;
         Ok(Self {
@@ -301,6 +302,7 @@ impl Directory {
             }
             _ => return Ok(()),
         };
+        // A dry run changes nothing, and the user's own --request-id already marks a retry.
         if flow.dry_run || flow.request_id.is_some() {
             return Ok(());
         }
@@ -311,9 +313,8 @@ impl Directory {
         let earlier_id = fs::read_to_string(&path)
             .ok()
             .and_then(|text| Some(text.strip_prefix(&command_key)?.to_owned()));
-        let id = flow
-            .request_id
-            .insert(earlier_id.unwrap_or_else(|| uuid::Uuid::now_v7().to_string()));
+        let id = earlier_id.unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+        flow.request_id = Some(id.clone());
         write_private(&path, format!("{command_key}{id}").as_bytes())
             .map_err(|error| directory_error(&path, error))
     }

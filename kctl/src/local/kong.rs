@@ -76,6 +76,7 @@ async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installati
         _ => stored.prefix.clone(),
     };
     let hints = KongSection {
+        // Collecting the components drops a trailing slash.
         prefix: prefix
             .map(|prefix| prefix.components().collect())
             .or(stored_prefix),
@@ -147,10 +148,12 @@ fn ensure_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Fau
         return Err(agent_error(kong));
     }
 
-    // A machine that has left its cluster keeps the plugins in the agent's usual directory.
+    // An empty configuration has the agent's defaults.
     let default_lua_dir = Config::parse("", Path::new(""))?.lua_dir;
     let is_allowed = |dir: &PathBuf| {
-        *dir == directory.lua() || (*dir == default_lua_dir && !Path::new(AGENT_CONFIG).exists())
+        // A machine that has left its cluster has no agent, but keeps that agent's plugins.
+        let is_from_former_agent = *dir == default_lua_dir && !Path::new(AGENT_CONFIG).exists();
+        *dir == directory.lua() || is_from_former_agent
     };
     let Some(other) = directory::find_lua_dirs(&kong.conf)
         .into_iter()

@@ -23,6 +23,7 @@ const ENDINGS: [&str; 5] = [".tar.gz", ".tgz", ".tar", ".zip", ".lua"];
 
 #[derive(Debug)]
 pub struct Rockspec<'a> {
+    /// The rockspec's file name.
     pub file: &'a str,
     pub text: &'a [u8],
     pub source: &'a RockSource,

@@ -126,7 +126,10 @@ async fn wait_for_change(
             break;
         }
 
-        if throttle.should_print(member.map_or("", |m| &m.role), &Code::IN_PROGRESS, "") {
+        // Print at most one line for each role that the member passes through.
+        let role = member.map_or("", |m| &m.role);
+        let no_node = "";
+        if throttle.should_print(role, &Code::IN_PROGRESS, no_node) {
             eprintln!("  member {id}: {}", goal.describe_progress(member));
         }
         if Instant::now() > deadline {

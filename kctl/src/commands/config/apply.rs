@@ -2,6 +2,9 @@
 //!
 //! If the files ask for plugins that the group lacks, it installs those first. Their configurations
 //! cannot be compared before that, because no node has their schemas.
+//!
+//! If the configurations have problems, printing the report fails the command. Its last line,
+//! `Files::outcome`, tells the user what was changed up to then.
 
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
@@ -24,6 +27,7 @@ pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
 async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     if let Some(path) = &args.plan {
         let plan = plan::load(path)?;
+        // A plan needs no files. This only says which values the report must mask.
         let files = Files {
             env_values: plan.env_values,
             show_env_values: args.files.show_env_values,
@@ -45,12 +49,12 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     let (installs, resolved) = plugins::resolve_missing(ctx, &files, &args.servers).await?;
     if !installs.is_empty() {
         // Show the installs together with the changes that can be compared already, and ask.
-        let (comparable_files, after_installs) =
+        let (comparable_files, deferred_count) =
             defer_configs_of_installs(ctx, &files, &installs).await?;
         let comparison = compare(ctx, &comparable_files.request).await?;
         let report = DiffOutput {
             installs,
-            after_installs,
+            after_installs: deferred_count,
             ..DiffOutput::new(comparison, Some(&comparable_files))
         };
         if args.flow.dry_run || !report.problems.is_empty() {
@@ -137,6 +141,7 @@ async fn check_before_install(ctx: &CommandContext, files: &Files) -> Outcome {
     if files.request.configs.is_empty() {
         return Ok(());
     }
+    // These files may be only a part of the request, so what they lack is not to be deleted.
     let request = ConfigsRequest {
         prune: false,
         ..files.request.clone()

@@ -64,6 +64,7 @@ pub async fn roll_out(
     mut plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome {
+    // The lock file (`--lock`) lists the rocks of the whole command. One of the plugins carries it.
     let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let plugins = check(ctx, plugins, options).await?;
     if !options.flow.dry_run {

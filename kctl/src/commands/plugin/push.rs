@@ -1,4 +1,6 @@
 //! `kctl plugin push`: adds rocks to the directory of a static server.
+//!
+//! A *rock* is a LuaRocks package, and a *manifest* is the index of a server's rocks.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -108,11 +110,15 @@ fn read_rock(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     }
 
     let info = describe(path, &SandboxEvaluator)?;
-    let extension = match (is_rockspec(path), RockFile::parse(&name)) {
-        (true, _) => "rockspec".to_owned(),
-        (false, Some(file)) => format!("{}.rock", file.arch),
-        (false, None) if kctl_package::is_built_rock(path)? => "all.rock".to_owned(),
-        (false, None) => "src.rock".to_owned(),
+    let extension = if is_rockspec(path) {
+        "rockspec".to_owned()
+    } else if let Some(file) = RockFile::parse(&name) {
+        format!("{}.rock", file.arch)
+    } else if kctl_package::is_built_rock(path)? {
+        // The file's name has no architecture, so its content decides.
+        "all.rock".to_owned()
+    } else {
+        "src.rock".to_owned()
     };
     let file = RockFile::parse(&format!("{}-{}.{extension}", info.name, info.version))
         .ok_or_else(not_a_rock)?;

@@ -1,5 +1,7 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before
 //! anything is uploaded.
+//!
+//! An *instance* is a copy of a plugin that is installed under another name.
 
 use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes};
 use kctl_shared::codes::Code;
@@ -173,13 +175,16 @@ pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Resul
 fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), Fault> {
     let needs = package.nginx_settings()?;
     eprint!("{}", prefix_lines("  needs      ", &needs));
-    match (needs.is_empty(), agents_set_them) {
-        (true, _) => {}
-        (false, true) => eprintln!("  nginx      the agents add missing settings to kong.conf"),
-        (false, false) => eprintln!(
+    if needs.is_empty() {
+        return Ok(());
+    }
+    if agents_set_them {
+        eprintln!("  nginx      the agents add missing settings to kong.conf");
+    } else {
+        eprintln!(
             "  nginx      add these settings to kong.conf on every node, \
              or let kctl do it: --set-nginx"
-        ),
+        );
     }
     Ok(())
 }

@@ -245,7 +245,8 @@ impl Server {
         // Root trusts the record only if root wrote it. Otherwise its author could name any user,
         // so the server runs as that author.
         let author = file.metadata().ok()?;
-        if Rights::new(author.uid(), author.gid()).drops_root() {
+        let is_untrusted = Rights::new(author.uid(), author.gid()).drops_root();
+        if is_untrusted {
             return Some(Rights::of_owner((author.uid(), author.gid())).into());
         }
         Some(recorded_user)
@@ -303,13 +304,15 @@ impl Server {
         *found == with_start_command
     }
 
-    /// A query command that starts no server.
+    /// A query command that starts no server. It prints the *dump*: the answer to the query, which
+    /// is stored with the release.
     pub fn passive_query(&self) -> String {
         format!("cat {}", shell_quote(&self.files().join(DUMP_FILE)))
     }
 
     /// Makes the home, or brings it up to date, durably. A running server gets other variables at
-    /// its next start.
+    /// its next start. `user` is `None` for a Kong with the role `control_plane`, which needs the
+    /// plugin's schema but runs no server.
     ///
     /// # Errors
     /// `ARCHITECTURE_MISSING`, `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
@@ -330,6 +333,8 @@ impl Server {
     }
 
     fn ensure_can_run(&self) -> Result<(), Failure> {
+        // Every release in Go has the dump. Without it, all files are missing, which says nothing
+        // about the architecture.
         if !self.executable().is_file() && self.files().join(DUMP_FILE).is_file() {
             let message = format!(
                 "this release of {} has no executable for {}",

@@ -205,6 +205,7 @@ fn grammar(version: KongVersion) -> Grammar {
     } else {
         Lists::Custom
     };
+    // Versions differ in which `#` begins a comment, and in what they cut off with it.
     let comments = if since(3, 2, 0) {
         Comments::Unescaped
     } else if since(0, 10, 4) {
@@ -214,6 +215,7 @@ fn grammar(version: KongVersion) -> Grammar {
     } else {
         Comments::FirstButNotInLists
     };
+    // Kong's default for `lua_package_path`.
     let lua_path = if since(0, 11, 1) {
         "./?.lua;./?/init.lua;"
     } else {

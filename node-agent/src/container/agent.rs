@@ -18,8 +18,8 @@ use crate::config::Config;
 use crate::gateway::process::supervised::Stream;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// The pause doubles up to this, which is below the silence after which operations go on without
-/// the node.
+/// The pause doubles up to this. After a much longer pause, the leader would consider the node
+/// silent, and operations would go on without it.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// An agent that has run this long resets the backoff.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
@@ -76,6 +76,7 @@ impl AgentProcess {
         for name in moved {
             command.env_remove(name);
         }
+        // Tell the agent which files have the copies of Kong's stdout and stderr.
         command.envs(Stream::ALL.map(|stream| (stream.variable(), directory.copy_of(stream))));
         if let Some(token) = &config.join_token {
             command.env(JOIN_TOKEN_VAR, token);
@@ -126,8 +127,9 @@ impl AgentProcess {
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
     }
 
-    /// Kills the agent, so that it sends no further report. It can repeat every durable step. The
-    /// future ends when the agent's state directory is free.
+    /// Kills the agent, so that it sends no further report. That is safe at any moment, because
+    /// its next start repeats an interrupted step. The future waits for the process to exit, which
+    /// unlocks its state directory.
     pub fn kill(self) -> impl Future<Output = ()> + use<> {
         let killed_pid = match self.state {
             State::Running { pid, .. } => rustix::process::kill_process(pid, Signal::KILL)

@@ -33,9 +33,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Those of creating the pipe, the file and the threads.
 pub fn tee(stream: Stream, copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()>)> {
     let (reader, writer) = io::pipe()?;
-    // nginx opens the stream again, perhaps after an entrypoint has changed the user.
+    // Let every user write to the pipe: nginx opens it again by its path, perhaps after an
+    // entrypoint has changed the user.
     rustix::fs::fchmod(&writer, Mode::from_raw_mode(0o622))?;
-    // Not `io::stderr()` itself, whose lock the supervisor's own log needs.
+    // Write to a duplicate of the descriptor. A blocked write through `io::stderr()` would hold the
+    // lock that this process needs for its own log.
     let container_stream = File::from(match stream {
         Stream::Output => io::stdout().as_fd().try_clone_to_owned()?,
         Stream::Error => io::stderr().as_fd().try_clone_to_owned()?,
@@ -44,7 +46,7 @@ pub fn tee(stream: Stream, copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()
     let mut copy = RotatingFile::create(copy.to_owned())?;
     let (queue, chunks) = mpsc::sync_channel::<Vec<u8>>(QUEUE_CHUNKS);
     let copy_thread = thread::Builder::new().spawn(move || {
-        // After a full disk, the next chunk may fit again.
+        // Ignore errors: after a full disk, the next chunk may fit again.
         chunks.iter().for_each(|chunk| drop(copy.append(&chunk)));
     })?;
     let forward_thread = thread::Builder::new().spawn(move || {
@@ -72,7 +74,7 @@ fn forward(mut pipe: PipeReader, mut container_stream: File, queue: &SyncSender<
             Ok(0) | Err(_) => return,
             Ok(count) => &buffer[..count],
         };
-        let _full = queue.try_send(chunk.to_vec());
+        let _lost_if_queue_is_full = queue.try_send(chunk.to_vec());
 
         while !chunk.is_empty() {
             match container_stream.write(chunk) {
@@ -124,8 +126,9 @@ impl RotatingFile {
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |at| at + 1);
-        let _full = self.write(&chunk[..line_end]);
-        let _deleted = fs::rename(&self.path, self.path.with_extension("log.1"));
+        // Rotate even if the disk is full, or the file was deleted.
+        let _ = self.write(&chunk[..line_end]);
+        let _ = fs::rename(&self.path, self.path.with_extension("log.1"));
         *self = Self::create(self.path.clone())?;
         self.write(&chunk[line_end..])
     }

@@ -4,7 +4,11 @@
 //! implements the traits of one job.
 //!
 //! Kong's configuration exists in three places, which may differ: in kong.conf, in the *prepared*
-//! files that `kong prepare` renders into the prefix, and in the running workers.
+//! files that `kong prepare` renders into the prefix, and in the running workers. A reload
+//! (SIGHUP) loads the prepared files.
+//!
+//! Before a change, the *preflight* tests the plugins in a second, *scratch* Kong. After it, the
+//! *proof* checks that the new workers run them. The *dialect* has the features of Kong's version.
 
 mod changes;
 mod entities;
@@ -60,7 +64,7 @@ pub struct KongConfig {
     pub state_dir: PathBuf,
     /// Holds `gen/<link directory>`.
     pub lua_dir: PathBuf,
-    /// See [`crate::relocation`].
+    /// The previous `lua_dir`, if the agent has moved away from one. See [`crate::relocation`].
     pub former_lua_dir: Option<PathBuf>,
     /// This process starts Kong, so Kong has its user and variables.
     pub starts_kong: bool,
@@ -149,7 +153,8 @@ pub struct Kong {
     server_groups: Mutex<ServerGroups>,
     /// Whether another version of Kong was installed while this one runs.
     upgrade: Mutex<upgrade::UpgradeWatch>,
-    /// The last change was the first on this node, and Kong's start command was not visible.
+    /// The last change was the first on this node, and Kong's start command was not visible. The
+    /// agent then warns that a `KONG_PLUGINS` in that command could override kong.conf.
     start_unseen: AtomicBool,
     /// Reloads and restarts since the agent started.
     reloads: AtomicU64,
@@ -259,13 +264,13 @@ impl Kong {
             .of(&self.config, ProcessTree::of(self.prefix()).as_ref())
     }
 
-    /// For commands that need nothing of the node.
+    /// Kong's command line, for commands that need neither the node's prefix nor its template.
     fn plain_cli(&self) -> Cli {
         Cli::new(&self.config.bin, self.identity())
     }
 
-    /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the
-    /// former one.
+    /// Reads the configuration that the next reload loads. If a killed `kong prepare` has left a
+    /// running Kong without one, reads the agent's copy of the former one.
     fn read_prepared(&self) -> Result<KongEnv, Failure> {
         let dialect = self.dialect();
         if dialect.prepared_file.is_none() {
@@ -380,6 +385,7 @@ impl Kong {
         conf: &ConfFile,
         wanted: &WantedPlugins,
     ) -> BTreeSet<NginxSetting> {
+        // kctl's lines are all nginx settings of kong.conf except those that the user wrote.
         let mut settings = &conf.conf.nginx() - &conf.conf.users_nginx();
         settings.extend(wanted.nginx());
         if let Some(proof) = self.state_file.snapshot().proof {
@@ -388,7 +394,7 @@ impl Kong {
         settings
     }
 
-    /// Returns `outcome`, but not while Kong's container shuts down. The agent must not report a
+    /// Returns `outcome`, but blocks while Kong's container shuts down. The agent must not report a
     /// failure that the shutdown caused; see [`supervised::wait_if_stopping`].
     async fn unless_stopping<T, E>(&self, outcome: Result<T, E>) -> Result<T, E> {
         supervised::wait_if_stopping(self.prefix(), outcome.is_err()).await;

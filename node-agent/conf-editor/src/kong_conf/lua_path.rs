@@ -49,7 +49,7 @@ impl ManagedLuaPath {
     /// The link directory, when `entry` is one of ours.
     fn link_dir_of(&self, entry: &str) -> Option<PathBuf> {
         let entry = entry.trim();
-        // The longer template first.
+        // Try `/?/init.lua` before `/?.lua`.
         let directory = TEMPLATES
             .iter()
             .rev()
@@ -95,85 +95,96 @@ impl ManagedLuaPath {
     }
 }
 
-/// The text of the file with entries for `link_dir` in place of kctl's former ones.
+/// Returns the text of the file with entries for `link_dir` in place of kctl's former ones. Without
+/// `link_dir`, only removes those.
 pub(super) fn edit(
     conf: &KongConf,
     link_dir: Option<&Path>,
     managed_path: &ManagedLuaPath,
 ) -> Result<Vec<u8>, Failure> {
-    let new_entries = match link_dir {
-        Some(directory) => grammar::escape(managed_path.entries(directory)?.as_bytes()),
-        None => Vec::new(),
-    };
+    match link_dir {
+        Some(link_dir) => set_entries(conf, link_dir, managed_path),
+        None => Ok(remove_entries(conf, managed_path)),
+    }
+}
 
-    let Some(entry) = conf.entry(KEY) else {
-        if new_entries.is_empty() {
-            return Ok(conf.text.clone());
-        }
+fn set_entries(
+    conf: &KongConf,
+    link_dir: &Path,
+    managed_path: &ManagedLuaPath,
+) -> Result<Vec<u8>, Failure> {
+    let new_entries = grammar::escape(managed_path.entries(link_dir)?.as_bytes());
+    let Some(setting) = conf.entry(KEY) else {
         // A new line replaces Kong's default path, so it must repeat that.
         return Ok(conf.with_line(
             KEY,
             &[&new_entries, conf.style.lua_path.as_bytes()].concat(),
         ));
     };
+    // kctl cannot edit a value that the text does not show, such as a reference to a vault.
     if !conf.is_plain_text(KEY) {
-        return if new_entries.is_empty() {
-            Ok(conf.text.clone())
-        } else {
-            Err(unmanaged(KEY))
-        };
+        return Err(unmanaged(KEY));
     }
 
-    let joined = entry.line.joined(&conf.text);
-    let raw = &joined[entry.raw.clone()];
-    let old_ranges = find_managed_ranges(raw, entry.raw.start, managed_path);
-    let is_unchanged = match old_ranges.as_slice() {
-        [] => new_entries.is_empty(),
-        [first] => first.start == entry.raw.start && joined[first.clone()] == new_entries,
-        _ => false,
-    };
-    if is_unchanged {
+    // A setting may continue over several lines. `raw` is the range of its value once they are
+    // joined.
+    let line = setting.line.joined(&conf.text);
+    let value_start = setting.raw.start;
+    let old_ranges = find_managed_ranges(&line, setting.raw.clone(), managed_path);
+    if let [only_range] = old_ranges.as_slice()
+        && only_range.start == value_start
+        && line[only_range.clone()] == new_entries
+    {
         return Ok(conf.text.clone());
     }
 
-    // Delete a line that kctl has added, once it says no more than Kong's default.
-    if new_entries.is_empty()
-        && conf.is_marked(entry)
-        && managed_path.strip_from(&String::from_utf8_lossy(&entry.value)) == conf.style.lua_path
-    {
-        return Ok(conf.without_line(entry));
-    }
-
-    let mut splices = conf.deletions(entry, old_ranges);
-    if !new_entries.is_empty() {
-        let at = entry.line.file_position(entry.raw.start);
-        splices.push((at..at, new_entries));
-    }
+    let mut splices = conf.deletions(setting, old_ranges);
+    let at = setting.line.file_position(value_start);
+    splices.push((at..at, new_entries));
     Ok(conf.spliced(splices))
 }
 
-/// Finds kctl's entries in the value `raw`, which begins at `offset` of its line. Returns their
-/// ranges in that line, each with the semicolon after it (before it, for one at the very end).
-/// Adjacent ranges are merged.
+fn remove_entries(conf: &KongConf, managed_path: &ManagedLuaPath) -> Vec<u8> {
+    let Some(setting) = conf.entry(KEY) else {
+        return conf.text.clone();
+    };
+    if !conf.is_plain_text(KEY) {
+        return conf.text.clone();
+    }
+    let line = setting.line.joined(&conf.text);
+    let old_ranges = find_managed_ranges(&line, setting.raw.clone(), managed_path);
+    if old_ranges.is_empty() {
+        return conf.text.clone();
+    }
+
+    // kctl marks the lines that it adds. Delete such a line if only Kong's default would remain.
+    let remaining_path = managed_path.strip_from(&String::from_utf8_lossy(&setting.value));
+    if conf.is_marked(setting) && remaining_path == conf.style.lua_path {
+        return conf.without_line(setting);
+    }
+    conf.spliced(conf.deletions(setting, old_ranges))
+}
+
+/// Finds kctl's entries in the part `value` of `line`. Returns their ranges in that line, each with
+/// one semicolon. Adjacent ranges are merged.
 fn find_managed_ranges(
-    raw: &[u8],
-    offset: usize,
+    line: &[u8],
+    value: Range<usize>,
     managed_path: &ManagedLuaPath,
 ) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
-    let value_end = offset + raw.len();
-    let mut start = offset;
-    for entry in raw.split(|byte| *byte == b';') {
+    let mut start = value.start;
+    for entry in line[value.clone()].split(|byte| *byte == b';') {
         let end = start + entry.len();
         let entry = grammar::unescape(entry);
         if managed_path
             .link_dir_of(&String::from_utf8_lossy(&entry))
             .is_some()
         {
-            let range = if end < value_end {
+            let range = if end < value.end {
                 // Include the semicolon after the entry.
                 start..end + 1
-            } else if start > offset {
+            } else if start > value.start {
                 // The last entry has none, so include the one before it.
                 start - 1..end
             } else {

@@ -15,6 +15,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(check_conf_is_accepted(facts));
     findings.extend(check_prepared_is_accepted(facts));
+    // How the prepared settings differ from kong.conf, and where they came from.
     let difference = difference(facts);
     findings.extend(match origin(facts) {
         Origin::Conf => None,
@@ -121,6 +122,7 @@ fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding 
         finding = add_names_only_in(finding, "not loaded yet", &conf.names, &prepared.names);
         finding = add_names_only_in(finding, "still loaded", &prepared.names, &conf.names);
     }
+    // A key is *contradicted* if the file sets it, but Kong runs with another value.
     if difference.contradicted.is_empty() {
         finding.repair(Repair::Load)
     } else {
@@ -290,6 +292,7 @@ fn find_plugin_on_leaked_path<'a>(
 /// Finds a configuration that was prepared but never reloaded.
 fn check_reloaded(facts: &Facts) -> Option<Finding> {
     let prepared = facts.prepared()?;
+    // If the log has an error, a reload was tried and rejected, which is another finding.
     if !facts.is_running() || facts.log.reload_error.is_some() {
         return None;
     }
@@ -318,7 +321,8 @@ fn check_reloaded(facts: &Facts) -> Option<Finding> {
 /// if it reports neither setting.
 fn compare_running_with_prepared(facts: &Facts) -> Option<bool> {
     let prepared = facts.prepared()?;
-    let running_path = facts.root()?.lua_package_path.as_ref();
+    let running_kong = facts.root()?;
+    let running_path = running_kong.lua_package_path.as_ref();
     let running_names = facts.running_plugin_list();
     if running_path.is_none() && running_names.is_none() {
         return None;

@@ -10,8 +10,8 @@ use crate::facts::PluginFiles;
 use crate::spelling::is_folder_of;
 use crate::{Facts, Finding, Repair, origin};
 
-/// Why a listed plugin does not load although files of it are on the node; `None` if there are
-/// none.
+/// Explains why a plugin in kong.conf's list does not load although it is on the node. Returns
+/// `None` if its files are in order, or were found nowhere.
 pub fn diagnose_listed_plugin(facts: &Facts, name: &str) -> Option<Finding> {
     let files = facts
         .plugins
@@ -90,29 +90,29 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
     };
 
     // If the list has the right name too, only the wrong one has to go.
-    let is_listed = facts
+    let lists_right_name = facts
         .dialect
         .expand_bundled(&conf.names)
         .contains(right_name);
-    let add = if is_listed {
+    let add = if lists_right_name {
         Vec::new()
     } else {
         vec![right_name.clone()]
     };
-    let mut names: Vec<&str> = Vec::new();
+    let mut corrected_list: Vec<&str> = Vec::new();
     for listed in &conf.names {
         if listed == name {
-            names.extend(add.iter().map(String::as_str));
+            corrected_list.extend(add.iter().map(String::as_str));
         } else {
-            names.push(listed);
+            corrected_list.push(listed);
         }
     }
     // The keys of older Kong versions, such as `custom_plugins`, have no keyword `bundled`.
     if key != "plugins" {
-        names.retain(|name| *name != "bundled");
+        corrected_list.retain(|name| *name != "bundled");
     }
 
-    let finding = finding.fix(facts.advise_setting(key, &names.join(",")));
+    let finding = finding.fix(facts.advise_setting(key, &corrected_list.join(",")));
     Some(finding.repair(Repair::List {
         add,
         remove: vec![name.to_owned()],
@@ -159,7 +159,8 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message)
         .about(listed_name)
         .fix(fix);
-    if !path.split(';').any(|entry| entry.starts_with('.')) {
+    let has_relative_entry = path.split(';').any(|entry| entry.starts_with('.'));
+    if !has_relative_entry {
         return finding;
     }
     finding.detail(format!(

@@ -120,6 +120,7 @@ fn custom_plugin_names(facts: &Facts) -> BTreeSet<&String> {
     names
 }
 
+/// Whether Lua finds no handler. A folder in place of a Lua file is another problem.
 fn is_missing(files: &PluginFiles) -> bool {
     files.folders_named_lua.is_empty() && files.handlers.is_empty()
 }
@@ -199,7 +200,7 @@ fn default_lua_path(bin: &Path) -> String {
     let root = fs::canonicalize(bin)
         .ok()
         .and_then(|bin| Some(bin.parent()?.parent()?.to_path_buf()));
-    let near = root.into_iter().flat_map(|root| {
+    let beside_kong = root.into_iter().flat_map(|root| {
         [
             root.join("share/lua/5.1"),
             root.join("openresty/luajit/share/lua/5.1"),
@@ -211,7 +212,7 @@ fn default_lua_path(bin: &Path) -> String {
         "/usr/share/lua/5.1",
     ];
     let mut places: Vec<PathBuf> = Vec::new();
-    for place in near.chain(fixed.map(PathBuf::from)) {
+    for place in beside_kong.chain(fixed.map(PathBuf::from)) {
         if !places.contains(&place) {
             places.push(place);
         }
@@ -261,10 +262,10 @@ impl LuaSearch<'_> {
             worker_uid: self.reader.0,
             ..PluginFiles::default()
         };
-        let first = self
+        let loaded_handler = self
             .candidates(name, "handler")
             .find(|(_, path)| path.is_file());
-        files.relative_path_entry = first
+        files.relative_path_entry = loaded_handler
             .filter(|(entry, _)| !entry.starts_with('/'))
             .map(|(entry, _)| entry.to_owned());
 
@@ -273,12 +274,13 @@ impl LuaSearch<'_> {
                 .candidates(name, part)
                 .filter_map(|(_, path)| find_dangling_link(&path));
             files.dangling_links.extend(links);
-            // Lua takes a folder for the file and stops searching.
-            let before = self
+            // Lua mistakes a folder such as `handler.lua/` for the file, and stops searching. So
+            // such a folder matters if it comes before the real file.
+            let earlier_candidates = self
                 .candidates(name, part)
                 .take_while(|(_, path)| !path.is_file());
             files.folders_named_lua.extend(
-                before
+                earlier_candidates
                     .map(|(_, path)| path)
                     .filter(|path| is_folder_named_lua(path)),
             );
@@ -446,6 +448,7 @@ fn is_old_schema(compact_code: &str) -> bool {
         .is_some_and(|(before, rest)| {
             !before.contains("fields") && !rest.starts_with('{') && rest.contains("={type=")
         });
+    // Only schemas of the new form use Kong's module `typedefs`.
     (has_old_keys || has_field_map) && !compact_code.contains("typedefs")
 }
 

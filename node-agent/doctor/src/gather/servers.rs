@@ -1,4 +1,7 @@
 //! Finds the plugin servers of a node, and checks that their commands can run and that they listen.
+//!
+//! A *plugin server* is the process of a plugin that is not in Lua. Kong runs its *query command*
+//! to learn about the plugin, and its *start command* to start it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -81,18 +84,16 @@ fn check_commands(server: &PluginServer, directory: &Path) -> Option<BrokenPlugi
         .query
         .clone()
         .unwrap_or_else(|| format!("{DEFAULT_PROGRAM_DIR}/{name}"));
-    let (setting, why) = match diagnose_command(&query, directory) {
-        Some(why) => ("query_cmd", why),
-        None => (
-            "start_cmd",
-            diagnose_command(server.start.as_ref()?, directory)?,
-        ),
-    };
-    Some(BrokenPluginServer {
+    let report = |setting, why| BrokenPluginServer {
         name: name.clone(),
         key: plugin_servers::key(name, setting),
         why,
-    })
+    };
+    if let Some(why) = diagnose_command(&query, directory) {
+        return Some(report("query_cmd", why));
+    }
+    let why = diagnose_command(server.start.as_ref()?, directory)?;
+    Some(report("start_cmd", why))
 }
 
 /// Whether a word of a shell command is `NAME=VALUE`.

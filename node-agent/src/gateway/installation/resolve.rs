@@ -88,10 +88,9 @@ pub fn with_absolute_lua_path(
         .filter(|path| !path.is_empty())
         .unwrap_or_else(|| style.lua_path.to_owned());
     let is_relative = |entry: &str| !entry.is_empty() && !entry.starts_with('/');
-    if directory != Path::new("/")
-        && !path.contains("{vault://")
-        && path.split(';').any(is_relative)
-    {
+    // A reference to a vault looks like a relative entry, but is no path.
+    let has_relative_entry = !path.contains("{vault://") && path.split(';').any(is_relative);
+    if has_relative_entry && directory != Path::new("/") {
         environment.insert(LUA_PATH.to_owned(), absolute(&path, directory));
     }
     environment
@@ -111,6 +110,7 @@ pub fn check_plugin_files(
     worker: Option<&WorkerUser>,
 ) -> Result<(), Failure> {
     let directory = find_plugin_directory(lua_path, working_dir, link_dir, plugin)?;
+    // Only a link directory has extras, so without one `root` is never used for a file.
     let root = link_dir.unwrap_or(Path::new("/"));
     let extras = link_dir
         .map(|dir| extras_of(dir, plugin))
@@ -152,6 +152,7 @@ fn find_plugin_directory(
     link_dir: Option<&Path>,
     plugin: &PluginName,
 ) -> Result<PathBuf, Failure> {
+    // Without `link_dir`, the handler's directory becomes the one in which the schema must be.
     let mut directory = link_dir.map(|dir| dir.join("kong/plugins").join(plugin.as_str()));
     for part in REQUIRED_MODULES {
         let module = format!("kong.plugins.{plugin}.{part}");
@@ -201,8 +202,16 @@ fn check_extra_is_found(
 
 /// When the files that Lua finds for a plugin, or a link on the way to them, last changed (ctime).
 /// Unlike a file's mtime, only the system sets it.
-pub fn plugin_changed_at(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<SystemTime> {
-    let handler = resolve(lua_path, prefix, &format!("kong.plugins.{plugin}.handler"))?;
+pub fn plugin_changed_at(
+    lua_path: &str,
+    working_dir: &Path,
+    plugin: &PluginName,
+) -> Option<SystemTime> {
+    let handler = resolve(
+        lua_path,
+        working_dir,
+        &format!("kong.plugins.{plugin}.handler"),
+    )?;
     let directory = handler.parent()?;
     let steps = directory
         .ancestors()

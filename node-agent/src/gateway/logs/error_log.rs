@@ -51,7 +51,7 @@ pub enum LoggedError {
 #[derive(Debug)]
 pub struct ErrorLog {
     files: Vec<LogFile>,
-    ignored: BTreeSet<i32>,
+    ignored_pids: BTreeSet<i32>,
 }
 
 impl ErrorLog {
@@ -64,12 +64,13 @@ impl ErrorLog {
             .collect();
         Self {
             files,
-            ignored: BTreeSet::new(),
+            ignored_pids: BTreeSet::new(),
         }
     }
 
     /// Starts at the beginning of the file.
     pub fn from_start(path: &Path) -> Self {
+        // No file has this inode, so the log counts as rotated and is read from its beginning.
         Self::from_marks(&[LogMark {
             path: path.to_owned(),
             device: 0,
@@ -82,7 +83,7 @@ impl ErrorLog {
     pub fn from_marks(marks: &[LogMark]) -> Self {
         Self {
             files: marks.iter().map(LogFile::at).collect(),
-            ignored: BTreeSet::new(),
+            ignored_pids: BTreeSet::new(),
         }
     }
 
@@ -90,7 +91,7 @@ impl ErrorLog {
     #[must_use]
     pub fn ignoring(self, pids: BTreeSet<i32>) -> Self {
         Self {
-            ignored: pids,
+            ignored_pids: pids,
             ..self
         }
     }
@@ -120,7 +121,7 @@ impl ErrorLog {
         let mut errors = Vec::new();
         for entry in entry::entries(&entry::decode(&bytes)) {
             if let Some(error) = classify_error(&entry)
-                && !self.ignored.contains(&entry.pid)
+                && !self.ignored_pids.contains(&entry.pid)
                 && is_writer(entry.pid)
             {
                 errors.push(error);

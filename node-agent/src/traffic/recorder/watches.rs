@@ -5,6 +5,9 @@
 //! leader asks for a watch in the spec, and judges the release by it.
 //!
 //! A watch belongs to one *grant*, the permission to change the plugin. A new grant gets a new one.
+//!
+//! While Kong cannot reach its database (`lacks_database`), its answers say nothing about the
+//! release. A watch then counts no requests, and its probes wait.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -64,7 +67,6 @@ impl Recorder {
         observed: &NodeObservation,
         now: Timestamp,
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
-        let kong = &observed.kong;
         let due_watches = spec
             .map(|spec| find_due_watches(spec, &observed.proven.listed))
             .unwrap_or_default();
@@ -76,35 +78,64 @@ impl Recorder {
                 .is_some_and(|due| due.grant == active.watch.grant)
         });
 
-        let mut probes_to_send = Vec::new();
-        for (plugin, DueWatch { grant, probes }) in due_watches {
-            if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
-                self.watches
-                    .insert(plugin.clone(), self.start_watch(plugin, grant, now));
+        if observed.kong.facts.state == KongState::Running {
+            self.start_missing_watches(&due_watches, now);
+        }
+        self.note_observation_in_watches(observed, now);
+        self.collect_due_probes(due_watches)
+    }
+
+    fn start_missing_watches(
+        &mut self,
+        due_watches: &BTreeMap<&PluginName, DueWatch<'_>>,
+        now: Timestamp,
+    ) {
+        for (&plugin, due) in due_watches {
+            if self.watches.contains_key(plugin) {
+                continue;
             }
-            if !self.lacks_database
-                && let Some(active) = self.watches.get_mut(plugin)
+            let active = self.start_watch(plugin, due.grant, now);
+            self.watches.insert(plugin.clone(), active);
+        }
+    }
+
+    /// Returns the probes to send now. They stay due until [`Self::record_probe_answers`] has their
+    /// answers. A watch without probes is returned once, with an empty list.
+    fn collect_due_probes<'a>(
+        &mut self,
+        due_watches: BTreeMap<&'a PluginName, DueWatch<'a>>,
+    ) -> Vec<(&'a PluginName, &'a [Probe])> {
+        if self.lacks_database {
+            return Vec::new();
+        }
+        let mut probes_to_send = Vec::new();
+        for (plugin, DueWatch { probes, .. }) in due_watches {
+            if let Some(active) = self.watches.get_mut(plugin)
                 && active.are_probes_due
             {
-                // `record_probe_answers` clears the flag, but is not called without probes.
-                active.are_probes_due = !probes.is_empty();
                 probes_to_send.push((plugin, probes));
+                if probes.is_empty() {
+                    active.are_probes_due = false;
+                }
             }
         }
+        probes_to_send
+    }
 
+    fn note_observation_in_watches(&mut self, observed: &NodeObservation, now: Timestamp) {
+        let is_in_load_balancer = observed.drain_state == DrainState::In;
         for (plugin, active) in &mut self.watches {
             // Note whether one of Kong's entities has used the plugin during the watch.
-            if let Some(plugins_in_use) = &kong.enabled_in_cluster
+            if let Some(plugins_in_use) = &observed.kong.enabled_in_cluster
                 && plugins_in_use.contains(plugin.as_str())
             {
                 active.watch.configured = true;
             }
             // A drained node gets no requests, so the time of its watch does not run yet.
-            if observed.drain_state != DrainState::In {
+            if !is_in_load_balancer {
                 active.started_at = now;
             }
         }
-        probes_to_send
     }
 
     /// The errors that a newly loaded release has had before its watch starts. It already serves
@@ -180,16 +211,16 @@ impl Recorder {
     }
 }
 
-/// Finds the watches that the spec asks for, and whose release is among those in `listed`.
+/// Finds the watches that the spec asks for, and whose release Kong was proven to run.
 pub(super) fn find_due_watches<'a>(
     spec: &'a NodeSpec,
-    listed: &BTreeMap<PluginName, ReleaseRef>,
+    proven_releases: &BTreeMap<PluginName, ReleaseRef>,
 ) -> BTreeMap<&'a PluginName, DueWatch<'a>> {
     let mut due_watches = BTreeMap::new();
     for (plugin, probes) in &spec.watch {
         if let Some(plugin_spec) = spec.plugins.get(plugin)
             && let Some(enabled) = &plugin_spec.enabled
-            && let Some(release) = listed.get(plugin)
+            && let Some(release) = proven_releases.get(plugin)
             && release.is_same_as(enabled)
         {
             let grant = plugin_spec.grant;

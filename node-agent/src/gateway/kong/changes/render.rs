@@ -154,7 +154,8 @@ impl Kong {
             .infer(&renderer, text, prepared, master)
             .await;
         let inferred = inferred.map_err(|failure| self.upgrade.lock().explain(failure))?;
-        // Migrations read `KONG_DATABASE` from the result.
+        // In a container, also pass on the variables that Kong was started with, because
+        // migrations read `KONG_DATABASE` from the result.
         Ok(supervised::environment()
             .into_iter()
             .chain(inferred)
@@ -168,19 +169,19 @@ impl Kong {
         wanted: &WantedPlugins,
         prepared: &KongEnv,
     ) -> Result<BTreeSet<String>, Failure> {
-        let conf = NodeConf::parse(text, self.dialect().grammar)?;
-        let current = self.read_conf()?.conf;
+        let new_conf = NodeConf::parse(text, self.dialect().grammar)?;
+        let old_conf = self.read_conf()?.conf;
 
         // kctl's nginx lines before and after the edit, and the keys that change with its plugin
         // servers.
-        let mut keys = &current.own_nginx_keys() | &conf.own_nginx_keys();
+        let mut keys = &old_conf.own_nginx_keys() | &new_conf.own_nginx_keys();
         keys.extend(super::servers::shared_keys([
-            &current,
-            &conf,
+            &old_conf,
+            &new_conf,
             &prepared.conf,
         ]));
 
-        // The nginx settings of the proven and of the wanted releases.
+        // The nginx settings of the releases that Kong was last proven to run, and of the new ones.
         let proven = self
             .state_file
             .snapshot()
@@ -194,7 +195,7 @@ impl Kong {
                 .map(|setting| setting.key),
         );
 
-        keys.extend(needed_keys_set_by_user(&conf, wanted, prepared));
+        keys.extend(needed_keys_set_by_user(&new_conf, wanted, prepared));
         Ok(keys)
     }
 }

@@ -1,5 +1,7 @@
 //! The boot check: starts a scratch Kong with a list of plugins, examines it, and kills it.
 //!
+//! A *scratch Kong* is a second Kong in a temporary prefix, beside the node's running one.
+//!
 //! 1. Choose free ports, and a secret that closes them to other local users.
 //! 2. If the node has nginx directives of its own, rewrite them so that they touch nothing of the
 //!    running Kong (invariant I20 in ARCHITECTURE.md).
@@ -67,14 +69,17 @@ impl PreflightRunner<'_> {
         if let Some((schema_store, plugins)) = self.save_schemas {
             schema_store.learn(&api, plugins).await;
         }
-        match self.validate_existing_configs(&api).await {
-            // The caller may tolerate a failed `init_worker`, so that must not hide a rejected
-            // configuration.
-            Err(failure) if failure.code == Code::CONFIG_BREAKS => Err(failure),
-            validation => match init_failure {
-                Some(failure) => Err(failure),
-                None => validation,
-            },
+        let validation = self.validate_existing_configs(&api).await;
+        // A rejected configuration is reported first. The caller may tolerate a failed
+        // `init_worker`, and would then never learn of the configuration.
+        if let Err(failure) = &validation
+            && failure.code == Code::CONFIG_BREAKS
+        {
+            return validation;
+        }
+        match init_failure {
+            Some(failure) => Err(failure),
+            None => validation,
         }
     }
 
@@ -129,6 +134,7 @@ impl<'a> ScratchKong<'a> {
         })
     }
 
+    /// Runs `kong start`, with a rewritten configuration for nginx if that is needed.
     async fn start(&mut self, settings: &Settings) -> Result<(), Failure> {
         let workers_user = if self.needs_isolation(settings) {
             let nginx_conf = self.render_with_admin_api().await?;
@@ -146,9 +152,11 @@ impl<'a> ScratchKong<'a> {
     /// Whether nginx's configuration must be rewritten, because Kong's settings are not enough.
     fn needs_isolation(&self, settings: &Settings) -> bool {
         let dialect = &self.runner.dialect;
-        let cannot_inject_secret =
-            !dialect.can_inject_directives() && dialect.reload_method == ReloadMethod::Reload;
-        self.cli.template.is_some() || settings.nginx_needs_isolation || cannot_inject_secret
+        // An old Kong has no setting that can carry the secret, so the rewrite adds it. That takes
+        // `kong prepare`, which the oldest versions lack.
+        let has_prepare_command = dialect.reload_method == ReloadMethod::Reload;
+        let needs_rewrite_for_secret = has_prepare_command && !dialect.can_inject_directives();
+        self.cli.template.is_some() || settings.nginx_needs_isolation || needs_rewrite_for_secret
     }
 
     /// Renders an isolated configuration for nginx that serves the Admin API.
@@ -163,6 +171,8 @@ impl<'a> ScratchKong<'a> {
         self.render_isolated().await
     }
 
+    /// Lets Kong render nginx's configuration, and returns it rewritten as in step 2. Reads the
+    /// rendered files with the rights of the scratch Kong's user.
     async fn render_isolated(&self) -> Result<String, Failure> {
         self.run_command("prepare").await?;
 

@@ -1,7 +1,10 @@
 //! Checks the configurations that a plugin has in Kong against the schema of its new release.
 //!
-//! Kong itself checks them only when they are written again. The boot check sends each one to the
-//! scratch Kong's validator. The parse check gets them all as one declarative file.
+//! Kong itself checks them only when they are written again. kctl has two ways to check earlier:
+//!
+//! - The *boot check* starts a second, *scratch* Kong with the new release.
+//!   [`ExistingConfigs::validate`] sends each configuration to its Admin API.
+//! - The *parse check* runs `kong config parse` on the file of [`to_declarative`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -139,7 +142,10 @@ impl ExistingConfigs {
             .bodies()
             .next()
             .and_then(|body| Some(body.get("name")?.as_str()?.to_owned()));
-        let mut schema = api.schema("", &name.unwrap_or_default()).await?;
+        let default_workspace = "";
+        let mut schema = api
+            .schema(default_workspace, &name.unwrap_or_default())
+            .await?;
         if let Some(schema) = &mut schema {
             schema.secrets.extend(self.secrets.iter().cloned());
         }

@@ -15,6 +15,9 @@
 //!
 //! A cluster is *secured* once its replicated state says that it uses certificates. If it was
 //! created without encryption, it requires credentials only later, when all machines speak TLS.
+//!
+//! [`Material`] is a certificate with its key and the trusted authorities. Its flag `always` means
+//! that even `http://` addresses are dialled with TLS. [`Keys`] holds the material that is in use.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -112,7 +115,9 @@ pub async fn obtain_first_certificate(
     keys: &Keys,
     network: Arc<dyn Network>,
 ) -> Result<(), Fault> {
-    if keys.can_serve() || !config.is_encrypted() || has_store(config) {
+    let has_certificate = keys.can_serve();
+    // A member that has run before knows the authority, and uses `reissue_if_unusable` instead.
+    if has_certificate || !config.is_encrypted() || has_store(config) {
         return Ok(());
     }
 
@@ -268,10 +273,10 @@ impl MemberIdentity {
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`,
     /// `CERTIFICATE_INVALID`.
     pub fn reissue_if_unusable(&self) -> Result<(), Fault> {
-        let has_names = self.config.tls.cert_file.is_some()
+        let has_right_host_names = self.config.tls.cert_file.is_some()
             || CertificateNames::from_config(&self.config)?
                 .match_certificate(&self.keys.material());
-        if has_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
+        if has_right_host_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
             return Ok(());
         }
 
@@ -384,6 +389,7 @@ impl MemberIdentity {
                 .is_ok_and(|file| file.len() == 0);
         let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
         if needs_token && self.is_leader() {
+            // Members below this feature level cannot decode commands about tokens.
             self.levels.require(Level::TWO).await?;
             if is_secured {
                 self.create_admin_token().await?;

@@ -130,7 +130,8 @@ pub(crate) fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Re
     let mut nodes = sources.state.staying_nodes_of(group).peekable();
     let without_database =
         nodes.peek().is_some() && nodes.all(|(_, node)| node.facts.datastore.is_empty());
-    if !without_database || may_write_files {
+    let is_read_only = without_database && !may_write_files;
+    if !is_read_only {
         return Ok(());
     }
     let message = format!(

@@ -58,6 +58,7 @@ fn find_revision<'a>(
                 .hint(format!("kctl plugin history {plugin}"))
             })?,
     };
+    // Going back to an earlier removal would remove the plugin, but an undo only installs.
     if found.is_removal() && found.number != newest.number {
         let message = format!("revision {} is a removal of {plugin}", found.number);
         return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal_hint));
@@ -151,11 +152,15 @@ pub(crate) fn obstacle_to_undo(
         return Ok(None);
     };
 
-    let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
+    // Neither a dry run nor the retry of an accepted request may abort anything.
     let is_retry = sources.state.requests.contains_key(&request.request_id);
-    let may_abort = !request.dry_run && !is_retry;
-    let is_going_back_already = running.policy.purpose.goes_back();
-    if !may_abort || harmed_nodes.is_empty() || is_going_back_already {
+    if request.dry_run || is_retry {
+        return Ok(None);
+    }
+
+    // Only harm justifies an abort, and not that of another undo or of a downgrade.
+    let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
+    if harmed_nodes.is_empty() || running.policy.purpose.goes_back() {
         return Ok(None);
     }
 
@@ -204,7 +209,7 @@ fn has_loaded_release(sources: ViewSources<'_>, node: &NodeId, operation: &Opera
         .is_some_and(|release| release.digest == operation.release)
 }
 
-/// Adds the step that restores configurations, if there are any to restore.
+/// Adds the step `Attach`, which re-creates the configurations that the last removal deleted.
 fn add_attach_step(
     state: &ClusterState,
     group: &Group,
@@ -214,16 +219,19 @@ fn add_attach_step(
         return Ok(());
     };
 
+    let restoring_operation = Operation {
+        entities: removal.entities.clone(),
+        saved: removal.saved.clone(),
+        ..operation.clone()
+    };
     // In a group without a database, the removal deleted nothing that could be restored.
-    // `has_to_attach` also looks at the operation's entities, so they are set first.
-    operation.entities.clone_from(&removal.entities);
-    operation.saved.clone_from(&removal.saved);
-    if !state.has_to_attach(operation) {
-        operation.entities.clear();
-        operation.saved.clear();
+    if !state.has_to_attach(&restoring_operation) {
         return Ok(());
     }
+    *operation = restoring_operation;
 
+    // A Kong cannot reload without a plugin that has configurations. So every node that stays in
+    // the group needs the plugin.
     let targets_whole_group = state
         .staying_nodes_of(&operation.group)
         .all(|(node, _)| operation.target.includes(node));
@@ -236,6 +244,7 @@ fn add_attach_step(
         );
         return Err(Fault::new(Code::PARTIAL_UNDO, message).hint("use --all-nodes"));
     }
+    // This step is no wave and lists no nodes: one node does it for the whole group.
     operation.steps.push(Step::new(StepKind::Attach, 0, []));
     Ok(())
 }

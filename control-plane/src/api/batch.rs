@@ -1,7 +1,7 @@
 //! Batches: requests for several plugins, whose operations start together or not at all.
 //!
-//! A *part* is the request for one plugin. Each part passes admission like a single request; then
-//! one command starts all their operations.
+//! A *part* is the request for one plugin. [`admission`] validates it like a single request, and
+//! decides whether it needs an operation. One command then starts the operations of all parts.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -19,6 +19,7 @@ use crate::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
 struct AdmittedPart {
     /// `None` if the cluster already is as requested.
     operation: Option<OperationId>,
+    /// What the user has to do after the operation; may be empty.
     note: String,
 }
 
@@ -32,6 +33,7 @@ pub(super) fn derive_request_id(batch_id: &str, group: &str, subject: &str) -> S
         .to_string()
 }
 
+/// Checks the number of parts, and returns the batch's request id.
 fn validate_batch(id: &str, parts: usize) -> Result<String, Fault> {
     if !(1..=MAX_BATCH).contains(&parts) {
         let message = format!("a command takes 1 to {MAX_BATCH} plugins, not {parts}");
@@ -126,6 +128,7 @@ impl Api {
         Ok(accepted)
     }
 
+    /// Starts the new operations with one command, and returns a response for each decision.
     async fn start_batch(
         &self,
         batch: String,
@@ -141,6 +144,7 @@ impl Api {
                     operation: None,
                     note: String::new(),
                 },
+                // An earlier request with the same id has started this operation.
                 Decision::Known(id) => {
                     is_retry = true;
                     AdmittedPart {

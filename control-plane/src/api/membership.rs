@@ -1,7 +1,8 @@
 //! Adds and removes members, and transfers leadership.
 //!
 //! Adding and removing only record the intent in the replicated state. [`crate::membership`] then
-//! changes Raft's configuration step by step.
+//! changes Raft's configuration step by step. A member is *wanted* from its admission until its
+//! dismissal.
 
 use std::time::Duration;
 
@@ -65,6 +66,7 @@ impl Api {
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
         let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
+            // Older members do not report their level.
             None => levels::probe(&self.publisher.dialer, url)
                 .await
                 .unwrap_or_default(),
@@ -86,7 +88,8 @@ impl Api {
         let identity = self.identify(&request.address).await?;
         let member = identity.member.unwrap_or_default();
         self.check_level(&member, &request.address).await?;
-        // Older members do not say which keys they have.
+        // The new member needs the key that decrypts the cluster's secrets. Older members report
+        // neither their level nor their keys, so they cannot be checked.
         if Level::from_wire(member.feature_level).is_some() {
             self.vault.check_joiner(member.id, &identity.sealing_keys)?;
         }
@@ -106,7 +109,8 @@ impl Api {
             .with_state(|state| state.members.get(&id).cloned());
         let is_admitted =
             record.is_some_and(|member| member.is_wanted() && member.address == address);
-        if !identity.waiting && !is_admitted {
+        let belongs_to_a_cluster = !identity.waiting;
+        if belongs_to_a_cluster && !is_admitted {
             let message = format!(
                 "member {id} at {} belongs to a cluster already",
                 request.address
@@ -131,7 +135,8 @@ impl Api {
 
     /// Rejects a new member with addresses that this cluster may not dial.
     fn check_addresses(&self, id: u64, address: &MemberAddress) -> Result<(), Fault> {
-        if self.identity.keys.can_serve() && !is_encrypted(&address.grpc) {
+        let is_cluster_encrypted = self.identity.keys.can_serve();
+        if is_cluster_encrypted && !is_encrypted(&address.grpc) {
             let message =
                 format!("member {id} has http:// addresses, but this cluster is encrypted");
             return Err(Fault::new(Code::NOT_ENCRYPTED, message).hint(
@@ -155,8 +160,8 @@ impl Api {
             .with_state(|state| state.members.get(&request.id).cloned());
         let is_member = record.is_some_and(|member| member.is_wanted());
         if is_member {
-            let holdings = self.publisher.holdings.borrow().clone();
-            with_members(&self.consensus, &holdings, |view| {
+            let member_reports = self.publisher.holdings.borrow().clone();
+            with_members(&self.consensus, &member_reports, |view| {
                 ensure_quorum_without(view, request.id)
             })?;
         }
@@ -179,8 +184,8 @@ impl Api {
         to: Option<u64>,
     ) -> Result<TransferLeaderResponse, Fault> {
         let consensus = &self.consensus;
-        let holdings = self.publisher.holdings.borrow().clone();
-        let to = with_members(consensus, &holdings, |view| match to {
+        let member_reports = self.publisher.holdings.borrow().clone();
+        let to = with_members(consensus, &member_reports, |view| match to {
             None => successor(view).ok_or_else(|| {
                 Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach")
                     .hint("kctl cluster members")

@@ -1,8 +1,8 @@
 //! `POST /api/v1/SERVICE/METHOD`: every method of `kctl.v1`, transcoded from and to JSON by its
 //! descriptor.
 //!
-//! The call goes to this member's gRPC services in the same process. So the method's row in the
-//! access table decides, and a follower forwards the call to the leader.
+//! The call goes to this member's gRPC services in the same process. So the same access rules
+//! apply as over gRPC, and a follower forwards the call to the leader.
 
 mod codec;
 pub(super) mod json;
@@ -56,10 +56,11 @@ async fn transcode(
     reject_browsers(request.headers())?;
     let credentials = Credentials::from_request(&request);
 
-    // The gRPC service decides again. This check keeps a caller without the right from making the
-    // member read a large body.
+    // The gRPC service authorizes the call again. This early check keeps an unauthorized caller
+    // from making the member read a large body.
     let (limit, permit) = admit(state, method, &credentials).await?;
     let mut messages = request::read(method, request, limit).await?;
+    // The gRPC service takes its own permit, and the request must not count twice.
     drop(permit);
 
     let request_id = messages
@@ -119,12 +120,13 @@ async fn admit(
     let Some(authorizer) = &state.authorizer else {
         return Ok((MAX_BODY, None));
     };
+    let session_token = None;
     let (caller, permit) = authorizer
         .admit(
             method.rule,
             credentials.peer.as_ref(),
             &credentials.headers,
-            None,
+            session_token,
         )
         .await?;
     let limit = if caller.privilege == Privilege::Anonymous {
@@ -151,8 +153,8 @@ async fn call_grpc(
         .parse()
         .map_err(|_| Status::internal("invalid method name"))?;
 
-    // The services are always ready. On the wire, every kind of call is a stream in both
-    // directions.
+    // The local services need no wait for `ready()`. `streaming` fits every method, because gRPC
+    // sends a single message as a stream of one.
     let mut client =
         tonic::client::Grpc::new(state.grpc.clone()).max_decoding_message_size(MAX_MESSAGE);
     let responses = client

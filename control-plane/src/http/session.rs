@@ -128,7 +128,8 @@ fn end_on_revocation(
     response.map(|body| {
         let pieces = body.into_data_stream().take_until(revoked);
         Body::from_stream(pieces.map(move |piece| {
-            // The closure holds the permit for as long as the stream lives.
+            // The permit counts as one running request of the caller. The closure holds it for as
+            // long as the stream lives.
             let _permit = &permit;
             piece
         }))

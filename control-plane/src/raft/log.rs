@@ -1,5 +1,5 @@
-//! The log and the vote. Readers use a copy in memory; one thread writes all changes to disk in
-//! order.
+//! Stores Raft's log and vote for openraft. Readers use a copy in memory; one thread writes all
+//! changes to disk in order.
 //!
 //! The thread combines all queued requests into one durable write, then runs their callbacks. New
 //! requests queue up during the fsync and form the next group. Log and vote keep their order. A
@@ -203,7 +203,8 @@ fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
 fn write_loop(disk: &dyn Disk, mut queue: UnboundedReceiver<Request>) {
     let mut group = WriteGroup::default();
     while let Some(first) = queue.blocking_recv() {
-        if group.gather(first, &mut queue) {
+        group.gather(first, &mut queue);
+        if group.is_due() {
             group.write(disk);
         }
     }
@@ -213,7 +214,8 @@ fn write_loop(disk: &dyn Disk, mut queue: UnboundedReceiver<Request>) {
 async fn write_task(disk: Arc<dyn Disk>, mut queue: UnboundedReceiver<Request>, latency: Duration) {
     let mut group = WriteGroup::default();
     while let Some(first) = queue.recv().await {
-        if group.gather(first, &mut queue) {
+        group.gather(first, &mut queue);
+        if group.is_due() {
             tokio::time::sleep(latency).await;
             group.write(&*disk);
         }
@@ -228,8 +230,8 @@ struct WriteGroup {
 }
 
 impl WriteGroup {
-    /// Adds all queued requests. Returns whether the group should be written now.
-    fn gather(&mut self, (first, waiter): Request, queue: &mut UnboundedReceiver<Request>) -> bool {
+    /// Adds a request, and those that are queued behind it.
+    fn gather(&mut self, (first, waiter): Request, queue: &mut UnboundedReceiver<Request>) {
         self.changes.extend(first);
         self.waiting.push(waiter);
         while self.waiting.len() < MAX_GROUP_SIZE
@@ -238,10 +240,13 @@ impl WriteGroup {
             self.changes.extend(more);
             self.waiting.push(waiter);
         }
-        // Writes without a waiting caller are batched with the next durable write; a separate sync
-        // would delay that one.
         self.waiting
             .retain(|waiter| !matches!(waiter, WriteWaiter::Nobody));
+    }
+
+    /// Whether to write now. Changes without a waiting caller are batched with the next durable
+    /// write, because a separate sync would delay that one.
+    fn is_due(&self) -> bool {
         !self.waiting.is_empty() || self.changes.len() >= MAX_GROUP_SIZE
     }
 

@@ -1,7 +1,11 @@
 //! The gRPC service that receives the messages of other members; [`super::network`] sends them.
 //!
-//! A message reaches Raft only if it comes from the same cluster, and if both members still have
-//! the stores that the [`super::roster`] names.
+//! A message reaches Raft only if it passes two checks:
+//!
+//! - It comes from the same cluster. The *epoch* tells a restored cluster from its original.
+//! - Neither member has lost its data. Each data directory (*store*) has a random id, and the
+//!   *roster* has the id that was first seen for each member. A member with another store has
+//!   forgotten its votes, so it must not take part.
 
 use std::sync::Arc;
 
@@ -28,6 +32,8 @@ use crate::state::ClusterState;
 
 /// Largest snapshot that a member accepts, because it is held in memory.
 const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
+/// The epoch of a member that belongs to no cluster yet.
+const NO_CLUSTER: u64 = 0;
 
 #[derive(Clone)]
 pub struct RaftRpc {
@@ -60,13 +66,16 @@ impl RaftRpc {
             .map_err(|fault| fault.to_status(None))
     }
 
-    /// Rejects this member if the sender knows it by another store.
+    /// Ends this member if the sender knows it by another store, which means that it lost its data.
     fn check_own_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
-        // Ending this member needs good evidence. A sender without a cluster (epoch 0) may have its
-        // roster from any cluster, and this address may have belonged to another member before.
-        let is_credible = envelope.epoch != 0 || self.epoch.get() == 0;
+        // A sender without a cluster may have its roster from any cluster. It must not end a member
+        // that has a cluster.
+        if envelope.epoch == NO_CLUSTER && self.epoch.get() != NO_CLUSTER {
+            return Ok(());
+        }
+        // The message may be meant for another member that had this address before.
         match &envelope.receiver {
-            Some(receiver) if is_credible && receiver.member == self.roster.member => {
+            Some(receiver) if receiver.member == self.roster.member => {
                 Ok(self.roster.check_own(receiver.store)?)
             }
             _ => Ok(()),
@@ -95,8 +104,7 @@ impl RaftRpc {
     fn check_epoch(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         let sender_epoch = envelope.epoch;
         let own_epoch = self.epoch.get();
-        // Epoch 0: that member belongs to no cluster yet.
-        if sender_epoch == 0 || own_epoch == 0 || sender_epoch == own_epoch {
+        if sender_epoch == NO_CLUSTER || own_epoch == NO_CLUSTER || sender_epoch == own_epoch {
             return Ok(());
         }
         let message = format!(

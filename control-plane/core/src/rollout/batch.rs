@@ -72,15 +72,16 @@ pub(crate) fn check_siblings_caught_up(
 ) -> Option<WaitingOn> {
     let operation = round.operation;
     let is_taken_together = step.kind.runs_in_waves() || step.kind == StepKind::Preflight;
-    let is_about_to_begin =
-        is_taken_together && step.nodes.values().all(|entry| entry.grant.is_none());
-    if !is_about_to_begin || operation.phase != Phase::Progressing {
+    let has_begun = step.nodes.values().any(|entry| entry.grant.is_some());
+    let may_wait = is_taken_together && operation.phase == Phase::Progressing;
+    if has_begun || !may_wait {
         return None;
     }
 
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
         .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
+        // Such a sibling may be waiting for this operation, so waiting for it could deadlock.
         .filter(|other| !is_queued_for_applier(round, other))
         .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
@@ -91,7 +92,8 @@ pub(crate) fn check_siblings_caught_up(
     Some(waiting_on_batch(operation, message))
 }
 
-/// How far an operation has got. The order is: staging, the preflight, then each wave.
+/// How far an operation has got. The order is: staging, the preflight, then each wave. The derived
+/// comparison gives that order, because it looks at `wave` first.
 #[derive(PartialEq, PartialOrd)]
 struct Position {
     /// 0 before the first wave.

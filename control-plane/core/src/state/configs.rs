@@ -1,16 +1,19 @@
 //! Applies the commands about the plugin configurations that kctl manages in a group.
 //!
-//! A person sets a *revision*, the leader assigns the *applier* that writes it to Kong, and then
-//! concludes first the writing and then the watch on traffic.
+//! 1. [`set`] adds a *revision*: a new version of the group's whole set of configurations.
+//! 2. [`assign`] chooses the *applier*, the node that writes the revision to Kong.
+//! 3. [`conclude`] records that the applier has written it.
+//! 4. [`conclude_watch`] records whether traffic showed harm afterwards. Harm can lead to an undo.
 //!
-//! The state holds no value of any configuration. A revision names an artifact, in which the whole
-//! set is sealed.
+//! The state holds no value of any configuration. A revision names an encrypted artifact with the
+//! values. Setting `state.generation` marks the nodes' desired states as changed.
 //!
-//! The applier works under a *grant*, the log position of its task. A command's `answer` is the
-//! grant that the applier's report quoted, and must be the present one.
+//! The applier works under a *grant*, the log position of its task. Its report counts only if it
+//! quotes the present grant.
 //!
-//! Agents leave the configurations of a plugin alone while it [is suspended](is_suspended). A
-//! report counts only if it left out (`except`) exactly the plugins that are suspended now.
+//! A plugin is *suspended* during its first install, and from the start of its removal. Agents then
+//! leave its configurations alone. A report counts only if it skipped exactly the plugins that are
+//! suspended now.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -136,21 +139,21 @@ pub(super) fn assign(
 /// Records that Kong has the newest revision, except for the `refused` configurations.
 ///
 /// # Errors
-/// `SUPERSEDED` when the answer is for another grant, a newer revision exists, or the comparison
+/// `SUPERSEDED` when the report is for another grant, a newer revision exists, or the comparison
 /// left out plugins that it would not leave out now.
 pub(super) fn conclude(
     state: &mut ClusterState,
     at: LogStamp,
     group: &GroupName,
-    answer: Grant,
+    reported_grant: Grant,
     refused: BTreeMap<String, Failure>,
-    except: &BTreeSet<String>,
+    skipped_plugins: &BTreeSet<String>,
 ) -> Result<Vec<Event>, Rejection> {
     let superseded = || outdated(format!("group {group} waits for another answer"));
     let record = state.groups.get(group).ok_or_else(superseded)?;
-    let is_current =
-        record.configs.is_current_grant(answer) || Mutant::ConfigAnswerUnchecked.is_planted();
-    if !is_current || suspended_plugins(state, record) != *except {
+    let is_current = record.configs.is_current_grant(reported_grant)
+        || Mutant::ConfigAnswerUnchecked.is_planted();
+    if !is_current || suspended_plugins(state, record) != *skipped_plugins {
         return Err(superseded());
     }
 
@@ -162,6 +165,7 @@ pub(super) fn conclude(
         .ok_or_else(superseded)?;
     let revision = newest.number;
     let count = refused.len();
+    // `Some` marks the revision as written, and holds the configurations that Kong rejected.
     newest.applied = Some(refused);
     if let Some(watch) = &mut newest.watch {
         watch.written_at = Some(at.proposed_at);
@@ -221,18 +225,18 @@ fn can_record_outcome(revision: &ConfigRevision, outcome: &WatchOutcome) -> bool
 /// Records that `node` has restored configurations which others had changed.
 ///
 /// # Errors
-/// `SUPERSEDED` when the answer is for another grant or is recorded already.
+/// `SUPERSEDED` when the report is for another grant or is recorded already.
 pub(super) fn record_healed(
     state: &mut ClusterState,
     group: &GroupName,
     node: NodeId,
-    answer: Grant,
+    reported_grant: Grant,
     at: Timestamp,
 ) -> Result<Vec<Event>, Rejection> {
     let configs = state.groups.get_mut(group).map(|group| &mut group.configs);
-    let Some(configs) = configs
-        .filter(|configs| configs.is_current_grant(answer) && !configs.is_heal_recorded(&node, at))
-    else {
+    let Some(configs) = configs.filter(|configs| {
+        configs.is_current_grant(reported_grant) && !configs.is_heal_recorded(&node, at)
+    }) else {
         return Err(outdated(format!("group {group} waits for another answer")));
     };
     configs.healed.insert(node.clone(), at);

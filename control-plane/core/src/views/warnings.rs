@@ -16,8 +16,7 @@ use crate::state::intervene::suggest_excuse;
 use crate::state::operation::{Operation, OperationKind};
 
 impl ViewSources<'_> {
-    /// A sentence about the nodes that the operation will wait for, one for each clone, and one for
-    /// each check that cannot be made.
+    /// Collects all warnings about the operation.
     pub fn warnings(&self, operation: &Operation) -> Vec<String> {
         // Only the nodes that the operation may still wait for.
         let mut nodes = operation.nodes();
@@ -37,6 +36,7 @@ impl ViewSources<'_> {
         warnings
     }
 
+    /// Warns of nodes whose agents have stopped reporting, briefly (`Suspect`) or for long.
     fn warn_of_silent_nodes(
         &self,
         operation: &Operation,
@@ -76,6 +76,7 @@ impl ViewSources<'_> {
         ))
     }
 
+    /// Warns if two machines run under this node's id.
     fn warn_of_clone(&self, node: &NodeId) -> Option<String> {
         if !self.fleet.is_cloned(node, self.now) {
             return None;
@@ -106,7 +107,8 @@ impl ViewSources<'_> {
             .state
             .nodes_of(&operation.group)
             .any(|(_, node)| !node.facts.datastore.is_empty());
-        if !undoes_removal || has_database || self.state.has_configs_in_files(&operation.group) {
+        let can_restore = has_database || self.state.has_configs_in_files(&operation.group);
+        if !undoes_removal || can_restore {
             return None;
         }
         Some(format!(
@@ -126,7 +128,7 @@ impl ViewSources<'_> {
         let plugin = &operation.plugin;
         let nodes: Vec<_> = nodes
             .iter()
-            .filter(|node| self.has_own_plugin_server(node, plugin))
+            .filter(|node| self.has_unmanaged_plugin_server(node, plugin))
             .map(NodeId::as_str)
             .collect();
         if operation.kind == OperationKind::Remove || nodes.is_empty() {
@@ -141,7 +143,7 @@ impl ViewSources<'_> {
     }
 
     /// Whether the node serves requests with a server of `plugin` that kctl does not manage.
-    fn has_own_plugin_server(&self, node: &NodeId, plugin: &PluginName) -> bool {
+    fn has_unmanaged_plugin_server(&self, node: &NodeId, plugin: &PluginName) -> bool {
         let Some(status) = self.fleet.status(node) else {
             return false;
         };

@@ -1,5 +1,10 @@
 //! Applies the commands that turn encryption on, create, use and revoke tokens, and rotate
-//! authorities.
+//! certificate authorities.
+//!
+//! `Secure` turns certificates on, and `Require` then rejects callers without credentials. A new
+//! machine *redeems* a join token for its certificate. The command's `key` is the hash of its
+//! request, so that a retry does not count as another use. A token has *ended* once it is revoked
+//! or expired.
 
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -155,6 +160,7 @@ pub(in crate::state) fn change(
         }
         AccessChange::AddAuthority { authority } => state.access.authorities.push(authority),
         AccessChange::RetireAuthorities => {
+            // Only the newest authority stays.
             let retired_count = state.access.authorities.len().saturating_sub(1);
             state.access.authorities.drain(..retired_count);
         }

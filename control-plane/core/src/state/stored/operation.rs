@@ -4,6 +4,14 @@
 //! entry has a grant, and *open* until it has a [`Verdict`]. When no node is open, the step's
 //! *barrier* can pass, and the *cursor* moves on. An *entity* is one of the plugin's configurations
 //! in Kong.
+//!
+//! | Operation | Steps | Undone by |
+//! |---|---|---|
+//! | Install, upgrade | `Stage` copies the files, and `Preflight` tests them | `Unstage` |
+//! | | `Enable` makes Kong load the release | `Restore` |
+//! | Removal | `Detach` deletes the entities | `Attach` |
+//! | | `Disable` makes Kong unload the plugin | `Restore` |
+//! | | `Purge` deletes the files | nothing |
 
 mod details;
 mod intervention;
@@ -60,8 +68,8 @@ pub struct Operation {
     /// Index of the step that runs or comes next; `steps.len()` when all are over.
     pub cursor: usize,
     pub applier: Option<Applier>,
-    /// Plugin entities that may be deleted: an applier found them and the log recorded them. Id to
-    /// "scope target".
+    /// Plugin entities that may be deleted: an applier found them and the log recorded them. Maps
+    /// each id to the text "SCOPE TARGET", which says what the entity is attached to.
     pub entities: BTreeMap<String, String>,
     /// How often entities had to be recorded after the first time.
     pub rerecorded: u32,
@@ -81,7 +89,7 @@ pub struct Operation {
     pub previous_set_nginx: bool,
     #[serde(default)]
     pub interventions: Interventions,
-    /// Artifacts that hold `entities` complete and sealed.
+    /// Artifacts with complete, encrypted copies of `entities`, from which they can be re-created.
     #[serde(default)]
     pub saved: Vec<Digest>,
     /// Those of `entities` that Kong refused to re-create, with its message.
@@ -99,7 +107,7 @@ pub struct Operation {
     /// Install the release even if it rejects configurations that the plugin has in Kong.
     #[serde(default)]
     pub force_config: bool,
-    /// Set once the operation has met an ephemeral node.
+    /// Which ephemeral nodes have gone during the operation. `None` if it has met no such node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub churn: Option<Churn>,
 }
@@ -123,7 +131,7 @@ pub struct Step {
     pub phase: StepPhase,
     pub started_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
-    /// Nodes that were dispatched by one log entry and settled by one share their `NodeStep`.
+    /// Nodes that got their grants together, and their verdicts too, share one `NodeStep`.
     pub nodes: BTreeMap<NodeId, Arc<NodeStep>>,
     pub summary: String,
     /// The part of `summary` that says what was checked on traffic. From feature level 5.
@@ -374,9 +382,9 @@ impl Operation {
 
     /// What the applier does with entities now; `None` if the operation needs no applier.
     ///
-    /// It scans from the detach step until files are deleted, so that a re-created entity is found
-    /// at once. It also scans from the moment a removal is aborted: its answer proves that it has
-    /// stopped deleting before anything is re-created.
+    /// A removal keeps searching for entities until it deletes files, because a user may create a
+    /// new one. After an abort, the applier first only watches. Its report on that task proves that
+    /// it has stopped deleting, before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current_step()?;
         let will_attach = self.steps[self.cursor..]

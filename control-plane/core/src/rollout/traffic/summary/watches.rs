@@ -1,7 +1,9 @@
 //! Words the traffic summary of an install or upgrade.
 //!
 //! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the
-//! agent has counted since it loaded the release.
+//! agent has counted since it loaded the release. *Probes* are the agent's own test requests.
+//!
+//! The summary is a list of clauses, such as "120 requests, no errors; 2 probes passed".
 
 use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
@@ -27,6 +29,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> String
     let coverage = Coverage::collect(round, wave);
 
     let mut clauses = match policy.traffic {
+        // Below this level, a member of the control plane is too old to check traffic.
         TrafficCheck::Off if round.state.feature_level < Level::THREE => {
             vec![OLDER_MEMBER.to_owned()]
         }
@@ -129,6 +132,8 @@ fn describe_requests_and_errors(
 /// Says that no request has run the release, if that is known.
 fn describe_missing_traffic(round: &PlanningRound<'_>, watches: &[&Watch]) -> Option<&'static str> {
     let steps = &round.operation.steps;
+    // An undo re-creates the plugin's configurations only in its last step, `Attach`. Until then,
+    // Kong runs the plugin for no request.
     if steps.iter().any(|step| step.kind == StepKind::Attach) {
         Some("no traffic seen (the configurations came back last); check with kctl status")
     } else if !is_plugin_in_use(round) {
@@ -165,6 +170,7 @@ fn describe_timer_errors(errors: &[&LuaError]) -> Option<String> {
     ))
 }
 
+/// Describes the nodes' *timelines*: their counts of answers before and after the change.
 fn describe_timelines(round: &PlanningRound<'_>, nodes: &[&NodeId]) -> Vec<String> {
     let release = ReleaseTraffic::of_round(round);
     let mut judged_nodes = Vec::new();
@@ -203,7 +209,8 @@ fn describe_probes(watches: &[&Watch]) -> String {
     format!("{probes} passed, none sent on {nodes} without a proxy")
 }
 
-/// A wave bakes only if another step follows it, so `--bake` may have had no effect.
+/// Whether `--bake` had an effect. It is the time for which a wave must stay healthy before the
+/// next step, so it does not apply to the last step.
 fn has_any_node_baked(operation: &Operation, current_wave: &Step) -> bool {
     let has_next_step = operation.cursor + 1 < operation.steps.len();
     passed_waves(operation).any(Step::has_verified_nodes)

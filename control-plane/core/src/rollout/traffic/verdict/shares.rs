@@ -1,5 +1,9 @@
 //! Finds a rise in the share of answers with 5xx or 4xx.
 //!
+//! A [`Change`] has the traffic of the changed `node`, and that of its `peers`: the nodes that did
+//! not get the change. The change happened at the time `at`, and answers count as its effect from
+//! the time `from`. A [`Share`] is a number of errors (`hits`) among a `total` of answers.
+//!
 //! [`find_rise`] takes the same steps for each class of error:
 //!
 //! 1. **Baseline.** Choose the share to compare with, normally the node's own before the change.
@@ -10,8 +14,8 @@
 //! 5. **Wording.** Put the figures into a sentence.
 //!
 //! Only a clear rise stops a change; a suspected one makes the leader watch for longer. The counts
-//! come in *slices* of time, which grow with age. [`super::statistics`] explains the test of
-//! significance.
+//! come in *slices* of time, which grow with age. A [`Significance`] says how surely chance must be
+//! ruled out: `Waived` (not at all), `Weak`, `Strong` or `Conclusive`. See [`super::statistics`].
 
 use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
@@ -35,8 +39,8 @@ const MIN_ERRORS_TO_PROVE: u64 = 5;
 /// only a drastic failure exceeds it.
 const PRESUMED_BASELINE: Share = Share { hits: 5, total: 20 };
 
-/// The peers' window begins earlier than the node's, by its length divided by this, because their
-/// slices have other bounds. That is half a slice: a slice is up to a third of its age long.
+/// The peers' slices have other bounds than the node's, so their window begins half a slice
+/// earlier. A slice is up to a third of its age long, which makes that a sixth of the window.
 const PEER_WINDOW_SLACK_DIVISOR: u64 = 6;
 /// A rise on the peers explains a rise of this many times its size. The two are never equal,
 /// because bursts of requests weigh the moments of an outage differently on each node.
@@ -64,6 +68,7 @@ const BOTS_MIN_RECENT_SUCCESS_RATE: f64 = 0.25;
 pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
     let kong_rise = find_rise(change, ErrorClass::Kong5xx);
     let kong_certainty = kong_rise.as_ref().map(|rise| rise.certainty);
+    // Kong's own 5xx can rise while the total does not, so fall back on them.
     let Rise { certainty, figures } = find_rise(change, ErrorClass::All5xx).or(kong_rise)?;
 
     // Blame Kong if its own 5xx alone support the finding.
@@ -83,7 +88,8 @@ pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
 pub(super) fn find_rejections(change: Change<'_>) -> Option<Finding> {
     let rise = find_rise(change, ErrorClass::All4xx)?;
 
-    // Peers are better evidence of bots than the node's own rates, and `find_rise` has used them.
+    // Bots that Kong rejects raise the share of 4xx, but harm no client. If there are peers,
+    // `find_rise` has looked for the same rise there. Otherwise, only the node's rates can tell.
     let certainty = if change.peers.is_empty() && is_wave_of_bots(change) {
         Certainty::Explained
     } else {
@@ -202,9 +208,9 @@ fn measure_own_baseline(node: History<'_>, at: Timestamp, class: ErrorClass) -> 
         baseline = just_before;
     }
 
-    // Trouble may have begun within these last seconds, so try each slice as its onset. The
-    // baseline must have the trouble's full size, or the trouble would seem to grow with the
-    // change.
+    // An outage may have begun within these last seconds. Their mean share would understate it, and
+    // it would seem to grow with the change. So look for a slice at which the share jumped, and
+    // take the share from there on.
     let slice_starts = node.spans().map(|(span, _)| span.start);
     for onset in slice_starts.take_while(|start| at.since(*start) <= JUST_BEFORE_MS) {
         let before_onset = class.share_in(measure_just_before(node, onset));
@@ -253,7 +259,8 @@ struct Evidence<'a> {
     baseline: Share,
     /// The node's share since the change.
     since: Share,
-    /// The same, but only as far as all peers have reported.
+    /// The same, but only up to the time that all peers have reported on. Only this can make a rise
+    /// clear, because a peer's next report may show the same trouble.
     comparable: Share,
     peers_baseline: Share,
     peers_since: Share,

@@ -1,5 +1,10 @@
 //! Finds requests that take much longer since a change, or that get no answer.
 //!
+//! A [`Change`] has the traffic of the changed `node`, and that of its `peers`: the nodes that did
+//! not get the change. The change happened at the time `at`, and answers count as its effect from
+//! the time `from`. Its *comparable history* is the node's traffic up to the time that all peers
+//! have reported on. Only a *clear* finding stops the change; a *suspected* one prolongs the watch.
+//!
 //! [`find_slowness`] takes these steps:
 //!
 //! 1. **Baseline.** Measure the node's latency before the change.
@@ -16,8 +21,12 @@
 //!                                                  [ latest ]
 //! ```
 //!
-//! Latency is not measured directly. [`estimate`] derives it from *readings* of the number of
-//! requests in flight, less the *long-lived connections* such as websockets.
+//! Latency is not measured directly. The agent regularly asks Kong how many requests are in flight;
+//! each answer is a *reading*. [`estimate`] derives two parts of the latency:
+//!
+//! - The *service time* is the requests in flight divided by the throughput (Little's law).
+//!   *Long-lived connections*, such as websockets, are subtracted first.
+//! - The *worker wait* is how long the agent had to wait for a reading.
 
 mod estimate;
 
@@ -99,7 +108,8 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
     } else {
         Certainty::Suspected
     };
-    // Cold caches on two nodes are neither a reason to watch for longer, nor worth reporting.
+    // So soon after the change, slowness that a peer shares may be only cold caches on both nodes.
+    // That is not worth reporting.
     if certainty == Certainty::Explained && !has_warm_window(change) {
         return None;
     }
@@ -173,7 +183,7 @@ impl Baseline {
     /// Whether Kong answers neither clients nor the agent. This needs a rule of its own: if
     /// requests were slow before, a window is too short to show a multiple of their latency.
     fn is_hanging(&self, window: Counts) -> bool {
-        window.requests + window.readings == 0 && self.has_longer_worker_wait(window)
+        window.requests == 0 && window.readings == 0 && self.has_longer_worker_wait(window)
     }
 
     fn has_longer_worker_wait(&self, window: Counts) -> bool {

@@ -54,6 +54,7 @@ impl Browser {
             skip("chromedriver is not installed");
             return None;
         };
+        // Create the value before its session, so that `drop` ends chromedriver after a panic.
         let mut browser = Self {
             driver,
             session_url: String::new(),
@@ -260,6 +261,7 @@ impl Browser {
                 "{name} is {} pixels wide on a {device}",
                 size[0]
             );
+            // A list in a scrolling box can be too wide without widening the page.
             let is_cut = "return [...document.querySelectorAll('.scroll:has(.stack)')].some(e => \
                 e.scrollWidth > e.clientWidth)";
             assert_eq!(
@@ -287,7 +289,8 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.session_url.contains("/session/") {
+        let has_session = self.session_url.contains("/session/");
+        if std::thread::panicking() && has_session {
             eprintln!(
                 "--- the browser shows {}\n{}",
                 self.run_script("return location.href"),

@@ -139,8 +139,11 @@ fn start(prefix: &Path, title: Option<raw::Title>) -> Result<(), String> {
     let node_id = node_id(prefix, &conf)?;
     let mut cycle =
         Cycle::init(prefix, conf, shared, &node_id, Trigger::Start).map_err(report_init_failure)?;
-    cycle.listeners = binds::open(&cycle.conf, &[], |line| eprintln!("nginx: [emerg] {line}"))
-        .map_err(|()| "nginx: [emerg] still could not bind()\n".to_owned())?;
+    let inherited_sockets = &[];
+    cycle.listeners = binds::open(&cycle.conf, inherited_sockets, |line| {
+        eprintln!("nginx: [emerg] {line}")
+    })
+    .map_err(|()| "nginx: [emerg] still could not bind()\n".to_owned())?;
 
     if cycle.conf.text("nginx_main_daemon") == "on" {
         match raw::fork_process()

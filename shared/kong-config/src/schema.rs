@@ -167,11 +167,15 @@ impl Record {
 
 impl Field {
     fn has_path(&self, path: &[&str]) -> bool {
-        match (&self.kind, path.split_first()) {
-            (_, None) | (Kind::Any, _) => true,
-            (Kind::Record(record), _) => record.has_path(path),
-            (Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner), Some((_, rest))) => {
-                inner.has_path(rest)
+        let Some((_index_or_key, path_in_element)) = path.split_first() else {
+            return true;
+        };
+        match &self.kind {
+            // A value of an unknown type may have any field.
+            Kind::Any => true,
+            Kind::Record(record) => record.has_path(path),
+            Kind::Array(element) | Kind::Set(element) | Kind::Map(element) => {
+                element.has_path(path_in_element)
             }
             _ => false,
         }

@@ -230,11 +230,13 @@ message! {
     to_wire(status) {
         plugins: status.plugins.to_wire(),
         conditions: status.conditions.iter().map(condition_to_wire).collect(),
+        // Only agents before 0.3.0 send this; `traffic` has replaced it.
         served: None,
     }
     from_wire(proto) {
         plugins: Arc::new(Wire::from_wire(proto.plugins)?),
         conditions: proto.conditions.into_iter().map(condition_from_wire).collect(),
+        // Kong's libraries are sent once with a heartbeat, not with every status.
         shipped: Arc::default(),
     }
 }
@@ -297,6 +299,7 @@ message! {
         grant, stage, loaded, staged, preflighted, preflight_check, word, failure, waiting,
         old_workers,
     }
+    // The name is the map's key; the `entry!` below fills it in.
     to_wire(status) { plugin: String::new() }
     from_wire(proto) {}
 }
@@ -331,6 +334,7 @@ message! {
 message! {
     Entity { id, scope, target, workspace }
     to_wire(entity) {}
+    // A status names the entities, but does not carry their content.
     from_wire(proto) { body: String::new() }
 }
 

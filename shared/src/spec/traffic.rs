@@ -94,15 +94,20 @@ pub struct LuaError {
 
 impl LuaError {
     /// Whether `former` is the same error in another release. Lines move between releases, so the
-    /// messages decide. An exit of a plugin server always counts as new: it harms all requests.
+    /// messages decide.
     pub fn repeats(&self, former: &Self) -> bool {
-        let is_same_file = self.plugin == former.plugin && self.file == former.file;
-        // An empty pattern matches every message, so then the line must match.
-        let is_specific = !former.pattern.is_empty() || self.line == former.line;
-        is_same_file
-            && !self.is_exit
-            && is_specific
-            && (self.pattern.starts_with(&former.pattern) || self.is_scrubbed_from(former))
+        // An exit of a plugin server always counts as new, because it harms all requests.
+        if self.is_exit {
+            return false;
+        }
+        if self.plugin != former.plugin || self.file != former.file {
+            return false;
+        }
+        // An empty pattern would match every message, so the line has to decide.
+        if former.pattern.is_empty() {
+            return self.line == former.line;
+        }
+        self.pattern.starts_with(&former.pattern) || self.is_scrubbed_from(former)
     }
 
     /// Whether this pattern equals that of `other`, except for parts that are [`SCRUBBED`].

@@ -2,10 +2,16 @@
 //! reports.
 //!
 //! For the current step, the leader dispatches nodes, turns their reports into verdicts, and passes
-//! the barrier once every node has one. The module `detach` has the steps that work on entities.
+//! the barrier once every node has one. The module `detach` has the steps that work on *entities*,
+//! the plugin's configurations in Kong. One node lists them again and again, in *scans*.
 //!
-//! A dispatch gives a node a *grant*, and only a report with that grant counts. A [`Mask`] is a bit
-//! set of nodes. `has_mutant` is true only in a test that plants that bug.
+//! An install copies the files (`Stage`) and loads the plugin (`Enable`). A removal deletes the
+//! entities (`Detach`), unloads the plugin (`Disable`) and deletes the files (`Purge`). `Unstage`,
+//! `Restore` and `Reattach` undo these steps.
+//!
+//! A dispatch gives a node a *grant*, and only a report with that grant counts. The node is then
+//! *acting*, until a verdict *settles* it. A [`Mask`] is a bit set of nodes. `has_mutant` is true
+//! only in a test that plants that bug.
 
 mod detach;
 
@@ -153,30 +159,33 @@ impl Round<'_> {
 
     /// Whether a `Disable` step may end, once all its nodes are verified.
     ///
-    /// Two barriers need a fresh scan without entities: the Admin API fence, after the last node
-    /// with an Admin API, and the unload barrier, before files are deleted. The latter also waits
-    /// for old workers.
+    /// A user may create an entity as long as a node with an Admin API has the plugin. So a fresh
+    /// scan must find none after the last such node is disabled, and again before files are
+    /// deleted. The files must also outlast the old workers, which still use them.
     fn may_end_disable(&self, operation: &Operation, step: &Step) -> bool {
         let Some(next) = operation.steps.get(operation.cursor + 1) else {
             return true;
         };
         let admins = self.cluster.admins;
-        let is_unload_barrier = next.kind == StepKind::Purge;
+        let deletes_files_next = next.kind == StepKind::Purge;
         // If all nodes of the step have left, they may have been those with an Admin API.
         let may_have_had_admins = overlaps(step.members, admins) || step.members == EMPTY;
-        let is_admin_fence = may_have_had_admins && !overlaps(next.members, admins);
-        let needs_scan =
-            (is_unload_barrier || is_admin_fence) && !self.setup.has_mutant(Mutant::SkipAdminFence);
+        let disables_last_admin_api = may_have_had_admins && !overlaps(next.members, admins);
+        let needs_scan = (deletes_files_next || disables_last_admin_api)
+            && !self.setup.has_mutant(Mutant::SkipAdminFence);
         if needs_scan && !self.has_fresh_empty_scan(operation) {
             return false;
         }
 
+        if !deletes_files_next {
+            return true;
+        }
         let disabled_nodes =
             operation.dispatched_in(&[StepKind::Disable]) & self.cluster.registered();
-        !is_unload_barrier || nodes(disabled_nodes).all(|node| self.is_drained(node))
+        nodes(disabled_nodes).all(|node| self.have_old_workers_exited(node))
     }
 
-    fn is_drained(&self, node: usize) -> bool {
+    fn have_old_workers_exited(&self, node: usize) -> bool {
         self.current_report(node).is_some_and(|report| {
             !report.old_workers || self.setup.has_mutant(Mutant::OldWorkersIgnored)
         })
@@ -210,6 +219,7 @@ impl Round<'_> {
 
     /// Whether a report shows that its node has completed a step.
     fn is_proven(&self, kind: Kind, step: StepKind, report: &Report) -> bool {
+        // While Kong's configuration lists the plugin, the next reload would load it again.
         let listed = report.listed && !self.setup.has_mutant(Mutant::ListedCountsAsGone);
         let is_unloaded = !report.enabled && !report.loaded && !listed;
         match step {

@@ -1,4 +1,15 @@
 //! Checks every order in which ephemeral nodes can come and go, and that each guard is needed.
+//!
+//! An ephemeral node is a *pod* that joins and leaves without approval. A [`Budget`] limits how
+//! often pods start, stop or lose their connection (`cuts`), and how many of the leader's proposals
+//! are `delayed`. A *guard* is a rule of the product, and a [`Mutant`] takes one away. The
+//! [`GOALS`] are situations that some scenario must reach. The invariants are:
+//!
+//! - [`PROOF`]: a wave passes only if a pod that is still present has proved the release.
+//! - [`NAMED`]: an operation's result names every silent pod that it has not reached.
+//! - [`GOODBYE`]: the departure of a pod never removes an agent that has started since.
+//! - [`EXACT`]: in the end, a reachable pod has the plugin exactly if its group has it.
+//! - [`ENDS`]: every operation ends, if a pod can be reached.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +19,8 @@ use kctl_model::ephemeral::{
 };
 use stateright::{Checker, HasDiscoveries, Model as _};
 
-/// Two pods, which may both be replaced. `running` and `names` have one bit for each node.
+/// Two pods, which may both be replaced. `running` has a bit for each pod that runs at the
+/// beginning, and `names` one for each node name that pods may take.
 const INSTALL: Setup = Setup {
     running: 0b11,
     names: 0b11,

@@ -59,6 +59,7 @@ impl Scan {
     }
 
     fn recreate(&mut self, id: String, task: &EntityTask, env: &mut Environment<'_>) {
+        // Kong rejects an entity whose service or route was deleted in the meantime.
         if env.orphans.contains(&id) {
             self.refused
                 .insert(id, Failure::new(Code::ENTITY_REFUSED, "made up"));
@@ -92,7 +93,8 @@ impl Scan {
         if self.found.is_empty() {
             env.events.push(AgentEvent::EmptyScan(task.plugin.clone()));
         }
-        if task.attach.is_empty() {
+        let is_removing = task.attach.is_empty();
+        if is_removing {
             let ids: Vec<_> = unrecorded_entities(task, &self.found)
                 .map(|entity| entity.id.clone())
                 .collect();
@@ -146,7 +148,7 @@ impl Process {
             report.waiting = Some(Failure::new(Code::LEASE_LOST, "made up"));
             return false;
         }
-        let Some(mut scan) = self.scan.take() else {
+        let Some(scan) = &mut self.scan else {
             let is_scan_due = env.now.since(self.scanned_at) >= SCAN_EVERY_MS || report.scans == 0;
             if is_scan_due {
                 self.scan = Some(Scan::begin(task, env));
@@ -155,16 +157,20 @@ impl Process {
         };
 
         if let Some(id) = scan.missing.pop() {
+            // Kong accepts no entity of a plugin that it has not loaded. A later scan tries again.
             if !machine.loaded.contains_key(&task.plugin) {
+                self.scan = None;
                 report.waiting = Some(Failure::new(Code::ADMIN_API_BAD_ANSWER, "not enabled"));
                 return false;
             }
             scan.recreate(id, task, env);
-            self.scan = Some(scan);
-        } else if scan.delete_next(task, env) {
-            self.scan = Some(scan);
-        } else {
-            scan.finish(task, report, env);
+            return true;
+        }
+        if scan.delete_next(task, env) {
+            return true;
+        }
+        if let Some(completed_scan) = self.scan.take() {
+            completed_scan.finish(task, report, env);
             self.scanned_at = env.now;
         }
         true

@@ -30,6 +30,8 @@ const OPERATOR_INTERVAL: usize = 10;
 pub const ROUND_MS: u64 = 500;
 const AGENT_STEPS_PER_ROUND: usize = 16;
 const PLANS_PER_ROUND: usize = 8;
+/// The index of the oldest message or proposal in its queue. Without faults, they keep their order.
+const OLDEST: usize = 0;
 /// A random request can be impossible, such as an install of the current release.
 const MAX_REQUEST_ATTEMPTS: usize = 100;
 /// The chance of an abort in each round, before and after a removal's point of no return.
@@ -191,6 +193,8 @@ impl World {
             && self.nodes.keys().all(|id| self.is_node_settled(id))
     }
 
+    /// Whether the node matches its latest spec. It must not be on hold for maintenance, be leaving
+    /// the cluster, or be a pod that has yet to arrive.
     fn is_node_settled(&self, id: &NodeId) -> bool {
         let record = self.cluster.nodes.get(id);
         record.is_some_and(|record| record.hold.is_none() && record.is_staying())
@@ -220,7 +224,7 @@ impl World {
         let leader_worked = self.run_leader()?;
         self.send_specs(self.leader);
         while !self.to_agents.is_empty() {
-            self.deliver_to_agent(0);
+            self.deliver_to_agent(OLDEST);
             self.events += 1;
         }
         Ok(agents_worked || leader_worked)
@@ -257,8 +261,9 @@ impl World {
             node.machine.start(in_use);
         }
 
-        // The start fails if the node lacks one of those plugins. The boot gate installs them, but
-        // only a connected and accepted agent gets the spec for that.
+        // The start fails if the node lacks one of those plugins. The boot gate, a command that
+        // runs before Kong, installs them. It needs the spec, which only a connected and accepted
+        // agent gets.
         let can_get_spec = node.session.is_some() && !node.machine.is_unaccepted;
         if !node.machine.is_up && can_get_spec {
             node.pass_boot_gate(&node_spec(&self.cluster, id));
@@ -285,7 +290,7 @@ impl World {
         let mut did_work = false;
         for _ in 0..PLANS_PER_ROUND {
             while !self.proposals.is_empty() {
-                self.commit(0)?;
+                self.commit(OLDEST)?;
                 did_work = true;
             }
             if !self.plan(self.leader)? {
@@ -314,7 +319,7 @@ impl World {
         let Some(id) = id else {
             return Err(Violation::new("serves", "no request was possible".into()));
         };
-        self.commit(0)?;
+        self.commit(OLDEST)?;
         self.converge()?;
 
         let operation = self.cluster.operations.get(&id);

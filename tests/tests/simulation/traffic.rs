@@ -1,7 +1,8 @@
 //! Simulates changes under traffic, once the faults have stopped.
 //!
 //! A change that harms clients must be rolled back, and a problem that affects all nodes must not
-//! stop it (I22). The rollback must not wait for old workers (I24).
+//! stop it (I22). The rollback must not wait for old workers (I24). These numbers name invariants
+//! in ARCHITECTURE.md. An operation is *watched* if the leader judges it by the nodes' traffic.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,8 @@ use super::recovery::ROUND_MS;
 use super::requests::{self, RequestOptions, digest, plugin};
 use super::world::World;
 
+/// The number of the plugin that all these operations change.
+const TESTED_PLUGIN: usize = 0;
 /// Versions that no other request has.
 const GOOD_VERSION: u32 = 101;
 const HARMFUL_VERSION: u32 = 102;
@@ -70,12 +73,13 @@ impl Clients {
 
     /// Adds the requests since the last measurement to the timeline.
     fn serve_requests(&mut self, now: Timestamp) {
-        let requests = if self.timeline.slices.is_empty() {
+        let is_first_measurement = self.timeline.slices.is_empty();
+        let requests = if is_first_measurement {
             0
         } else {
             now.since(self.timeline.until) / REQUEST_INTERVAL_MS
         };
-        let harmful = digest(&plugin(0), HARMFUL_VERSION);
+        let harmful = digest(&plugin(TESTED_PLUGIN), HARMFUL_VERSION);
         let fails = self.outage.is_some_and(|from| now > from)
             || self
                 .workers
@@ -186,7 +190,7 @@ impl World {
 
     /// The removal must be undone, because workers crash without the plugin.
     fn remove_required_plugin(&mut self) -> Result<(), Violation> {
-        let required_plugin = Some(plugin(0));
+        let required_plugin = Some(plugin(TESTED_PLUGIN));
         self.expect_outcome(
             Clients {
                 required_plugin,
@@ -214,7 +218,7 @@ impl World {
             "open websockets",
         )?;
 
-        // The files go once the clients have left.
+        // Close the websockets. The old workers then exit, and the release's files can be deleted.
         for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
             machine.has_websockets = false;
             machine.long_lived_sets = 0;
@@ -250,9 +254,9 @@ impl World {
         };
         let commands = match change {
             Change::UpgradeTo(version) => {
-                requests::install(&self.cluster, &plugin(0), version, &options)
+                requests::install(&self.cluster, &plugin(TESTED_PLUGIN), version, &options)
             }
-            Change::Remove => requests::remove(&self.cluster, &plugin(0), &options),
+            Change::Remove => requests::remove(&self.cluster, &plugin(TESTED_PLUGIN), &options),
         };
         let mut commands = commands
             .ok_or_else(|| Violation::new("serves", format!("no request with {situation}")))?;

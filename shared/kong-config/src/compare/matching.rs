@@ -2,7 +2,8 @@
 //!
 //! An *entry* is a plugin configuration that the user wants, and a *live entity* is one that Kong
 //! has. Their *scope* is the service, route or consumer that they are limited to. kctl changes only
-//! the entities that it *owns*, unless the user lets it *adopt* others.
+//! the entities that it already manages (*owns*), unless the user lets it take over (*adopt*)
+//! others.
 //!
 //! Kong allows each id, each instance name, and each plugin and scope only once. Three steps keep
 //! to that; each drops the entries that conflict, and reports them as problems:
@@ -138,8 +139,8 @@ pub(super) fn match_entities<'a>(
     let mut described_ids: HashSet<&str> = HashSet::new();
 
     for wanted in entries.all {
-        let scope_holder = live.by_scope(&wanted.entry.name, &wanted.scope);
-        if let Some(entity) = scope_holder {
+        let entity_in_scope = live.by_scope(&wanted.entry.name, &wanted.scope);
+        if let Some(entity) = entity_in_scope {
             described_ids.insert(&entity.id);
             if !input.owned.contains(&entity.id) && !input.adopt {
                 problems.push(scope_not_owned(&wanted, entity));
@@ -147,33 +148,34 @@ pub(super) fn match_entities<'a>(
             }
         }
 
-        let id = choose_id(&wanted, scope_holder, live, &requested_ids);
+        let id = choose_id(&wanted, entity_in_scope, live, &requested_ids);
 
-        // An entity of another scope may have this id. It is deleted, and re-created with a new id
-        // if an entry describes it.
-        if let Some(holder) = live.by_id(&id)
-            && scope_holder.is_none_or(|entity| entity.id != holder.id)
+        // An entity of another scope may have this id, and is deleted to free it. If an entry
+        // describes that entity, it is re-created with a new id.
+        if let Some(entity_with_id) = live.by_id(&id)
+            && entity_in_scope.is_none_or(|entity| entity.id != entity_with_id.id)
         {
-            if !input.owned.contains(&holder.id) {
-                problems.push(id_not_owned(&wanted, holder));
+            if !input.owned.contains(&entity_with_id.id) {
+                problems.push(id_not_owned(&wanted, entity_with_id));
                 continue;
             }
-            matches.to_delete.insert(&holder.id);
+            matches.to_delete.insert(&entity_with_id.id);
         }
 
         // An entity changes its id by being deleted and re-created.
-        if let Some(entity) = scope_holder
+        if let Some(entity) = entity_in_scope
             && entity.id != id
         {
             matches.to_delete.insert(&entity.id);
         }
         matches.all.push(Match {
             wanted,
-            live: scope_holder,
+            live: entity_in_scope,
             id,
         });
     }
 
+    // On request, also delete the owned entities that no entry describes.
     if input.delete {
         let unwanted = live.all.iter().filter(|entity| {
             input.owned.contains(&entity.id)
@@ -187,14 +189,15 @@ pub(super) fn match_entities<'a>(
     matches
 }
 
-/// Prefers the id that the entry requests, then that of its live entity, then a derived one.
+/// Prefers the id that the entry requests, then that of its live entity, then a derived one. The
+/// live entity loses its id if another entry requests that.
 fn choose_id(
     wanted: &ResolvedEntry,
-    scope_holder: Option<&Row>,
+    entity_in_scope: Option<&Row>,
     live: &Entities,
     requested_ids: &HashSet<String>,
 ) -> String {
-    match (&wanted.id, scope_holder) {
+    match (&wanted.id, entity_in_scope) {
         (Some(id), _) => id.clone(),
         (None, Some(entity)) if !requested_ids.contains(&entity.id) => entity.id.clone(),
         (None, _) => derived_id(&wanted.entry.name, &wanted.scope, |id| {

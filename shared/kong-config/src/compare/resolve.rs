@@ -1,6 +1,9 @@
 //! The first step of a comparison: validates one wanted entry, and resolves the names of its
 //! service, route, consumer and consumer group to ids. It reports all problems of the entry at
 //! once.
+//!
+//! An *entry* is a plugin configuration that the user wants. Those four references are the *parts*
+//! of its *scope*, and `objects` has the services, routes and consumers that exist in Kong.
 
 use kctl_shared::codes::Code;
 use uuid::Uuid;

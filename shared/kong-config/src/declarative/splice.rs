@@ -277,6 +277,7 @@ impl Document<'_> {
 
     fn line_start(&self, at: usize) -> usize {
         let line = self.text[..at].rsplit('\n').next().unwrap_or_default();
+        // The first line begins after the byte order mark, if the file has one.
         at - line.trim_start_matches('\u{feff}').len()
     }
 

@@ -59,16 +59,18 @@ pub async fn request_certificate(
     hosts: Vec<String>,
     nonce: String,
 ) -> Result<Material, Fault> {
-    let (key, request) = new_key()?;
+    let (key, signing_request) = new_key()?;
+    // Trust only the authority whose fingerprint (*pin*) is in the token.
     let pins = token.pin().into_iter().collect();
-    let dialer = dialer(network, false).with_keys(Keys::new(Material {
+    let allow_unencrypted = false;
+    let dialer = dialer(network, allow_unencrypted).with_keys(Keys::new(Material {
         pins,
         ..Material::default()
     })?);
     let request = CertifyRequest {
         token: token.to_string(),
         subject: subject.to_string(),
-        request,
+        request: signing_request,
         hosts,
         nonce,
     };
@@ -96,6 +98,7 @@ pub async fn request_certificate(
                     key,
                     trusted: response.trusted,
                     members,
+                    // Use TLS even for addresses that begin with `http://`.
                     always: true,
                     ..Material::default()
                 });

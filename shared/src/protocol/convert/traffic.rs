@@ -81,6 +81,7 @@ fn newest_slices(slices: &[pb::Slice]) -> Vec<pb::Slice> {
 
 message! {
     Watch { grant, configured, watched_ms, requests, errors, probes_passed, probe_failure }
+    // The name is the key of a map of watches; the `entry!` below fills it in.
     to_wire(watch) { plugin: String::new() }
     from_wire(proto) {}
 }

@@ -3,6 +3,10 @@
 //!
 //! If the verification fails, the agent takes the same steps back to the plugins that it verified
 //! last. These are the steps of the product's gateway, and the agent can be killed between any two.
+//!
+//! The [`Machine`] has Kong's list of plugins three times: in kong.conf (`conf`), as `kong prepare`
+//! rendered it (`prepared`), and in the workers (`loaded`). The agent's state file, the *ledger*,
+//! has the list that it verified last (`proven`).
 
 use std::collections::BTreeMap;
 
@@ -186,6 +190,7 @@ impl Process {
 
     fn record_proof(&mut self, change: Change) {
         self.ledger.proven = change.wanted;
+        // Kong runs the plugins, so none of them waits for its next start any more.
         self.ledger.next_start.confirm();
         for (plugin, grant) in &change.plugins {
             self.ledger.attempts.succeed(plugin, *grant);

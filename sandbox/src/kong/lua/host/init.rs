@@ -137,7 +137,9 @@ fn read_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>,
 /// Reads a declarative configuration with the schemas this VM has loaded.
 pub fn parse_config(lua: &Lua, text: &str) -> std::result::Result<Data, Box<ParseError>> {
     let mut validate = |kind: &str, value: &Value| {
-        complete(lua, kind, value, false).map_err(|refusal| match refusal {
+        // Unlike the fields of a form, the values of a file have their types already.
+        let are_values_text = false;
+        complete(lua, kind, value, are_values_text).map_err(|refusal| match refusal {
             Refusal::Fields(errors) | Refusal::Unresolved(errors) => EntityError::Fields(errors),
             Refusal::Thrown(error) => EntityError::Thrown(error),
         })

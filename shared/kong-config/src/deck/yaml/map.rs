@@ -8,6 +8,8 @@ use crate::deck::node::{Key, Kind, Node};
 use crate::deck::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, fail};
 
 const MERGE: &str = "<<";
+/// These problems name only their line, not the path of a field.
+const NO_PATH: &str = "";
 
 #[derive(Default)]
 pub(super) struct Map {
@@ -25,31 +27,27 @@ struct Merge {
 }
 
 impl Map {
-    /// Adds the next key or value.
-    pub fn add(&mut self, mut node: Node, problems: &mut DeckProblems) -> Result<(), FatalError> {
-        let Some((key, at)) = self.pending_key.take() else {
-            let plain = matches!(node.kind, Kind::Plain(_));
-            return match node.kind {
-                Kind::Plain(text) | Kind::Text(text) => {
-                    self.pending_key = Some((Key { text, plain }, node.at));
-                    Ok(())
-                }
-                Kind::List(_) | Kind::Map(_) => fail(
-                    "a key is a list or a map",
-                    "put text that begins with { or [ in quotes",
-                ),
-            };
-        };
+    /// Adds the parser's next node. Keys and values alternate.
+    pub fn add(&mut self, node: Node, problems: &mut DeckProblems) -> Result<(), FatalError> {
+        match self.pending_key.take() {
+            None => self.pending_key = Some(parse_key(node)?),
+            Some((key, at)) => self.add_entry(key, at, node, problems),
+        }
+        Ok(())
+    }
 
+    fn add_entry(&mut self, key: Key, at: FileLine, mut node: Node, problems: &mut DeckProblems) {
         // Problems with a value are reported at the line of its key.
         node.at = at;
-        if !(key.plain && key.text == MERGE) {
+        // In quotes, `<<` is an ordinary key.
+        let is_merge_key = key.plain && key.text == MERGE;
+        if !is_merge_key {
             self.entries.push((key, node));
         } else if self.merge.is_some() {
             problems.add(
                 FILE_INVALID,
                 at,
-                "",
+                NO_PATH,
                 "a map has two keys <<",
                 "write << once, with a list: [*a, *b]",
             );
@@ -59,7 +57,6 @@ impl Map {
                 position: self.entries.len(),
             });
         }
-        Ok(())
     }
 
     /// Checks that no key is there twice, and adds the merged values.
@@ -85,10 +82,28 @@ impl Map {
                 let (_, first_value) = &self.entries[first];
                 let line = first_value.at.line;
                 let message = format!("the key {} is already in line {line}", key.text);
-                problems.add(FILE_INVALID, node.at, "", message, "remove one of the two");
+                problems.add(
+                    FILE_INVALID,
+                    node.at,
+                    NO_PATH,
+                    message,
+                    "remove one of the two",
+                );
             }
         }
         positions
+    }
+}
+
+/// Returns the key and its line. A key is `plain` if it has no quotes.
+fn parse_key(node: Node) -> Result<(Key, FileLine), FatalError> {
+    match node.kind {
+        Kind::Plain(text) => Ok((Key { text, plain: true }, node.at)),
+        Kind::Text(text) => Ok((Key { text, plain: false }, node.at)),
+        Kind::List(_) | Kind::Map(_) => fail(
+            "a key is a list or a map",
+            "put text that begins with { or [ in quotes",
+        ),
     }
 }
 
@@ -117,6 +132,7 @@ impl Merge {
         let mut copied_keys = BTreeSet::new();
         for (key, node) in sources.iter().flat_map(Node::entries) {
             if let Some(&position) = own_positions.get(key.text.as_str()) {
+                // In YAML, the map's own key always wins. In decK, it wins only after `<<`.
                 if position < self.position {
                     let message = format!(
                         "{} stands before <<, which also sets it; decK uses the merged value",
@@ -125,7 +141,7 @@ impl Merge {
                     problems.add(
                         FILE_INVALID,
                         self.value.at,
-                        "",
+                        NO_PATH,
                         message,
                         "make << the first key of the map",
                     );

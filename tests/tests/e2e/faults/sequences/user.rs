@@ -104,7 +104,8 @@ impl User {
 
         self.kctl(&["operation", "abort", NAME], SUCCESS);
         checks::assert_served(&self.gateway, &self.model);
-        checks::assert_idle(&self.gateway, &self.model, true);
+        let has_websockets = true;
+        checks::assert_idle(&self.gateway, &self.model, has_websockets);
     }
 
     /// Opens another websocket before a command that reloads Kong, which keeps a worker set alive.
@@ -115,6 +116,7 @@ impl User {
         }
         let follows_rollback = self.last_command == Some(Command::InstallThrowing);
         match command {
+            // A removal waits for all old workers, and a restart cuts every connection.
             Command::Disable | Command::Remove | Command::Restart => self.websockets.clear(),
             // A return to an earlier state must never wait for old workers, so close nothing.
             Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => {
@@ -159,6 +161,7 @@ impl User {
         let key = format!("key={}", before.new_key());
         match command {
             Command::Install => self.install(before.new_release(None), &[], SUCCESS),
+            // The user has set `extra`, which the other schema lacks.
             Command::ChangeSchema if before.chosen_extra().is_some() => {
                 self.assert_upgrade_is_rejected(before.new_release_with_other_schema())
             }

@@ -314,7 +314,7 @@ impl Attempts {
     }
 
     /// Records that a scratch Kong loaded `wanted`, which changes `plugins`.
-    pub fn pass_all(
+    pub fn record_passed_preflight(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
         wanted: &WantedPlugins,

@@ -32,8 +32,8 @@
 
 mod companions;
 pub mod old_workers;
+mod planner;
 mod preflights;
-mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,7 @@ use crate::next_start::NextStart;
 use crate::takeovers::Takeovers;
 use companions::Choice;
 pub use companions::Conflicts;
-use round::{NextStep, PluginRound};
+use planner::{NextStep, PluginPlanner};
 
 /// The observed state of the node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -218,7 +218,7 @@ fn plan_plugin_actions(
     let planners: Vec<_> = spec
         .plugins
         .iter()
-        .map(|(plugin, spec)| PluginRound {
+        .map(|(plugin, spec)| PluginPlanner {
             plugin,
             spec,
             observed,
@@ -241,7 +241,7 @@ fn plan_plugin_actions(
     retain_unblocked(&mut awaiting_reload, spec, observed);
 
     // A rescue gets a reload of its own, so that no other change can make it fail.
-    let is_rescue = |planner: &&PluginRound<'_>| spec.purpose(planner.plugin) == Purpose::Rescue;
+    let is_rescue = |planner: &&PluginPlanner<'_>| spec.purpose(planner.plugin) == Purpose::Rescue;
     let has_rescue = awaiting_reload.iter().any(is_rescue);
     if has_rescue {
         awaiting_reload.retain(is_rescue);
@@ -294,7 +294,7 @@ fn must_drain_first(observed: &NodeObservation, has_rescue: bool) -> bool {
 /// Drops the plugins that must wait for the workers of earlier reloads to exit. Then drops those
 /// with a companion that is not ready for the reload.
 fn retain_unblocked(
-    awaiting_reload: &mut Vec<&PluginRound<'_>>,
+    awaiting_reload: &mut Vec<&PluginPlanner<'_>>,
     spec: &NodeSpec,
     observed: &NodeObservation,
 ) {
@@ -369,7 +369,7 @@ fn is_hook_due(observed: &NodeObservation, target: DrainState) -> bool {
 /// Whether the interval since the last reload has passed. The return to a former release does not
 /// wait for it.
 fn may_reload_now(
-    awaiting_reload: &[&PluginRound<'_>],
+    awaiting_reload: &[&PluginPlanner<'_>],
     spec: &NodeSpec,
     observed: &NodeObservation,
     now: Timestamp,
@@ -384,7 +384,7 @@ fn may_reload_now(
 }
 
 /// Plans one reload for the plugins in `batch`, or the preflight that it still needs.
-fn plan_reload(batch: &[&PluginRound<'_>], observed: &NodeObservation) -> Action {
+fn plan_reload(batch: &[&PluginPlanner<'_>], observed: &NodeObservation) -> Action {
     // The new list is the proven one with the batch's changes. It has no link directory yet.
     let mut plugins = BTreeMap::new();
     let mut wanted = observed.proven.clone();
@@ -426,10 +426,10 @@ fn plan_reload(batch: &[&PluginRound<'_>], observed: &NodeObservation) -> Action
 /// - A *required* plugin has configurations in Kong but is not listed. Kong rejects any list that
 ///   lacks one, so all required plugins go together, even after a failure.
 fn choose_reload_batch<'a>(
-    awaiting_reload: &[&'a PluginRound<'a>],
-    planners: &'a [PluginRound<'a>],
+    awaiting_reload: &[&'a PluginPlanner<'a>],
+    planners: &'a [PluginPlanner<'a>],
     spec: &NodeSpec,
-) -> Vec<&'a PluginRound<'a>> {
+) -> Vec<&'a PluginPlanner<'a>> {
     let required = planners
         .iter()
         .filter(|planner| planner.is_required_but_unlisted());
@@ -445,7 +445,7 @@ fn choose_reload_batch<'a>(
     let has_required_failed = failed_together
         .iter()
         .any(|planner| planner.is_required_but_unlisted());
-    let batch: Vec<&PluginRound<'_>> = if has_required_failed {
+    let batch: Vec<&PluginPlanner<'_>> = if has_required_failed {
         required.collect()
     } else if let Some(first_failed) = failed_together.first() {
         vec![first_failed]
@@ -543,9 +543,9 @@ fn ask_planner(
     plugin: &PluginName,
     spec: &PluginSpec,
     observed: &NodeObservation,
-    predicate: impl FnOnce(&PluginRound<'_>) -> bool,
+    predicate: impl FnOnce(&PluginPlanner<'_>) -> bool,
 ) -> bool {
-    predicate(&PluginRound {
+    predicate(&PluginPlanner {
         plugin,
         spec,
         observed,

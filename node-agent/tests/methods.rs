@@ -914,7 +914,7 @@ async fn a_link_dir_can_hide_a_plugin() {
     // Each module of the release gets a stub that fails like a missing module.
     let hidden = node
         .packages
-        .link_without(1, &WantedPlugins::default(), &package.plugin, &placement)
+        .create_link_dir_hiding(1, &WantedPlugins::default(), &package.plugin, &placement)
         .unwrap();
     for (file, module) in [
         (

@@ -513,7 +513,9 @@ impl Node {
                 plugins,
                 wanted,
                 how,
-            } => self.attempts.pass_all(&plugins, &wanted, how),
+            } => self
+                .attempts
+                .record_passed_preflight(&plugins, &wanted, how),
             Action::Enact { plugins, wanted } => self.reload(&plugins, wanted, outcome),
             Action::Arrange { plugin, grant, .. } if fails => {
                 self.attempts.fail(&plugin, grant, injected_failure())

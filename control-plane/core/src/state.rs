@@ -43,7 +43,7 @@ mod registration;
 mod restored;
 mod step_nodes;
 
-pub use audit::{CONTROL_PLANE, is_within};
+pub use audit::{CONTROL_PLANE, affects_only_group};
 pub use catalogue::{ensure_no_conflict, ensure_same_content, ensure_signed, find_conflict};
 pub use command::{Command, Event, LogStamp, Rejection};
 pub use model::{ClusterState, SealingKey};

@@ -18,7 +18,7 @@ use kctl_shared::name::{GroupName, NodeId};
 
 use crate::desired::node_spec;
 use crate::state::access::{AccessChange, Role};
-use crate::state::{ClusterState, Command, is_within};
+use crate::state::{ClusterState, Command, affects_only_group};
 
 tokio::task_local! {
     static CALLER: Caller;
@@ -172,7 +172,7 @@ pub fn ensure_command_allowed(state: &ClusterState, command: &Command) -> Result
         return Ok(());
     };
     // A person may always log out.
-    if is_within(state, command, &group) || is_revocation_of(command, &token_id) {
+    if affects_only_group(state, command, &group) || is_revocation_of(command, &token_id) {
         return Ok(());
     }
     Err(group_not_allowed(&name, &group))

@@ -129,7 +129,7 @@ impl Introduction {
             match answer {
                 Ok(stores) => {
                     if let Some(expected_store) = stores.get(&own_id) {
-                        roster.check_own(*expected_store)?;
+                        roster.verify_own_store_or_end(*expected_store)?;
                     }
                 }
                 // This member was removed from an encrypted cluster.

@@ -161,7 +161,7 @@ impl Roster {
     ///
     /// # Errors
     /// `MEMBER_ID_REUSED`.
-    pub(super) fn check_own(&self, expected: u64) -> Result<(), Fault> {
+    pub(super) fn verify_own_store_or_end(&self, expected: u64) -> Result<(), Fault> {
         // The others record `UNNAMED` for a member that runs an older build, even if its store has
         // an id. That is no mismatch, unless this store is new.
         let is_known_as_unnamed = expected == UNNAMED && !self.started_empty;

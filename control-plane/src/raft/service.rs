@@ -76,7 +76,7 @@ impl RaftRpc {
         // The message may be meant for another member that had this address before.
         match &envelope.receiver {
             Some(receiver) if receiver.member == self.roster.member => {
-                Ok(self.roster.check_own(receiver.store)?)
+                Ok(self.roster.verify_own_store_or_end(receiver.store)?)
             }
             _ => Ok(()),
         }

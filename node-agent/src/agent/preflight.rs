@@ -55,7 +55,9 @@ impl Agent {
                 if kong_runs_proven_list {
                     pass_running_releases(&mut record.attempts, plugins, spec, observed);
                 }
-                record.attempts.pass_all(plugins, &wanted, how);
+                record
+                    .attempts
+                    .record_passed_preflight(plugins, &wanted, how);
                 record.attempts.record_check(plugins, &wanted, check);
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
@@ -113,7 +115,7 @@ impl Agent {
         let number = self.ledger.reserve_link_dir_number();
         wanted.link_dir = Some(
             self.packages
-                .link_without(number, &wanted, plugin, placement)?,
+                .create_link_dir_hiding(number, &wanted, plugin, placement)?,
         );
 
         let outcome = self

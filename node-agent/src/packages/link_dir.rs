@@ -131,7 +131,7 @@ impl Packages {
     ///
     /// # Errors
     /// As [`Self::create_link_dir`].
-    pub fn link_without(
+    pub fn create_link_dir_hiding(
         &self,
         number: u64,
         wanted: &WantedPlugins,

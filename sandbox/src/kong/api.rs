@@ -42,7 +42,7 @@ pub async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
     }
 
     // Another worker may have received a new declarative configuration.
-    node.adopt_if_due();
+    node.load_declarative_if_due();
     warn_if_unsafe(node, &request);
     load_plugin_routes(node, &request);
     if node.admin.get() == AdminApi::Broken {
@@ -102,7 +102,7 @@ fn load_plugin_routes(node: &Node, request: &Incoming) {
 
 /// Answers a request to the Status API.
 pub fn serve_status(node: &Rc<Node>, request: Incoming) -> Response {
-    node.adopt_if_due();
+    node.load_declarative_if_due();
     if let Some(response) = try_metrics(node, &request) {
         return response;
     }

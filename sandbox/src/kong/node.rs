@@ -7,7 +7,7 @@
 //! - With a database, [`Node::poll_cluster_events`] notices the writes of other nodes, and
 //!   [`Node::rebuild_if_due`] rebuilds.
 //! - Without one, [`Node::replace`] takes a whole new configuration, and the other workers follow
-//!   in [`Node::adopt_if_due`].
+//!   in [`Node::load_declarative_if_due`].
 //!
 //! Log lines copy those of a real Kong, including its connection numbers (`*1`) and Lua positions.
 
@@ -280,7 +280,7 @@ impl Node {
     }
 
     /// Catches up with a declarative configuration that another worker of the node took in.
-    pub fn adopt_if_due(&self) {
+    pub fn load_declarative_if_due(&self) {
         if !self.store().is_database()
             && self.seen_local_writes.get() != self.shared.config_version()
             && let Ok(data) = self.store().read()

@@ -42,7 +42,7 @@ pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
 
 async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
     // Another worker may have received a new declarative configuration.
-    node.adopt_if_due();
+    node.load_declarative_if_due();
     let router = node.router();
     let Some(route_match) = router.find(&incoming) else {
         let id = uuid::Uuid::new_v4().simple().to_string();

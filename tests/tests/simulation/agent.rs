@@ -365,7 +365,7 @@ impl Process {
                 if machine.passes_preflight(&wanted)
                     || (env.chaos && env.rng.random_bool(MISSED_ERROR_CHANCE))
                 {
-                    attempts.pass_all(&plugins, &wanted, how);
+                    attempts.record_passed_preflight(&plugins, &wanted, how);
                 } else {
                     attempts.record_failed_preflight(
                         &plugins,

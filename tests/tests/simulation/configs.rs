@@ -108,7 +108,7 @@ impl ConfigStore {
 
     /// Records a write of an agent, after checking that its grant is not outdated (C1), and that it
     /// overwrites no change of others that should stay (C2).
-    pub fn check_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
+    pub fn check_and_record_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
         let Write {
             id,
             new_config,

@@ -149,7 +149,7 @@ impl Snapshot<'_> {
 impl Checker {
     /// Records the epoch and generation (`fence`) of the spec that an agent follows now, and checks
     /// that they have not gone back (I8).
-    pub fn check_fence(&mut self, node: &NodeId, nonce: &str, fence: Fence) -> CheckResult {
+    pub fn track_spec_version(&mut self, node: &NodeId, nonce: &str, fence: Fence) -> CheckResult {
         let former = self
             .spec_versions
             .insert(nonce.to_owned(), fence)
@@ -162,7 +162,7 @@ impl Checker {
     }
 
     /// Allows an installation to go back, because its disk was restored from an image.
-    pub fn forget_fence(&mut self, nonce: &str) {
+    pub fn forget_spec_version(&mut self, nonce: &str) {
         self.spec_versions.remove(nonce);
     }
 

@@ -356,7 +356,7 @@ impl World {
 
         self.cut_off(id);
         // The image may have an older spec. Tell the checker that this step back is no violation.
-        self.checker.forget_fence(&image.ledger.nonce);
+        self.checker.forget_spec_version(&image.ledger.nonce);
         let used = plugins_in_use(&self.entities);
         let node = self.node_mut(id);
         node.machine = image.machine;

@@ -331,7 +331,7 @@ impl World {
 
         for write in writes {
             self.add_trace(|| format!("{id} writes {write:?}"));
-            self.config_store.check_write(id, &write)?;
+            self.config_store.check_and_record_write(id, &write)?;
         }
         self.check_agent(id, events)?;
         self.send_messages(id);
@@ -344,7 +344,7 @@ impl World {
         // within one installation of the agent, which the nonce identifies.
         let fence = node.agent.fence();
         let nonce = node.agent.ledger.nonce.clone();
-        self.checker.check_fence(id, &nonce, fence)?;
+        self.checker.track_spec_version(id, &nonce, fence)?;
         self.checker.churn.check_single_writer(id, node, self.now)?;
 
         for event in events {

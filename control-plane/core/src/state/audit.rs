@@ -159,7 +159,7 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
 
 /// Whether a command changes nothing outside of `group`. Authorization asks this for a caller who
 /// is limited to one group. The subjects of the command's audit records say what it changes.
-pub fn is_within(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
+pub fn affects_only_group(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
     // An uploaded release affects no group until another command installs it.
     if matches!(command, Command::RegisterRelease { .. }) {
         return true;

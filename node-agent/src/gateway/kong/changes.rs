@@ -122,7 +122,7 @@ impl Changes for Kong {
         );
 
         let result = self
-            .enact_locked(wanted, before, intent.purpose, progress)
+            .change_plugins_locked(wanted, before, intent.purpose, progress)
             .await;
         self.unless_stopping(result).await?;
 

@@ -37,7 +37,7 @@ use crate::gateway::{Pace, Traffic, TrafficSample};
 impl Traffic for Kong {
     /// Reads Kong's APIs as often as `pace` asks for, except while Kong lacks its database.
     async fn read_gauges(&self, pace: Pace) {
-        if self.confirm_outage().await.is_none() {
+        if self.recheck_known_outage().await.is_none() {
             self.read_gauges_if_due(pace).await;
         }
     }

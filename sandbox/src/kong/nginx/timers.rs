@@ -24,7 +24,7 @@ pub fn start(node: &Rc<Node>) {
         let interval = configured_interval(node, "worker_state_update_frequency");
         repeat(node, interval, Node::rebuild_if_due);
     } else {
-        repeat(node, SIBLING_CHECK_INTERVAL, Node::adopt_if_due);
+        repeat(node, SIBLING_CHECK_INTERVAL, Node::load_declarative_if_due);
     }
 }
 

@@ -243,7 +243,12 @@ pub(super) fn reject_taken_instance_names<'a>(
         if let Some(id) = holder_by_name.get(name) {
             let message =
                 format!("another configuration in Kong has the instance name `{name}` ({id})");
-            problems.push(EntryProblem::new(code, index, "instance_name", message));
+            problems.push(EntryProblem::new(
+                code.clone(),
+                index,
+                "instance_name",
+                message,
+            ));
             continue;
         }
 

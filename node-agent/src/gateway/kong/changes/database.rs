@@ -27,7 +27,7 @@ impl Kong {
     /// Asks Kong whether it reaches its database, and updates `self.database_outage` with the
     /// answer. If Kong does not answer, that counts as no outage.
     pub(crate) async fn find_outage(&self) -> Option<Failure> {
-        if let Some(outage) = self.find_outage_at_start().await {
+        if let Some(outage) = self.find_outage_while_starting().await {
             return Some(outage);
         }
         if let Some(api) = self.any_api()
@@ -42,7 +42,7 @@ impl Kong {
 
     /// While workers are starting, connects to the database directly to see whether it hangs. Kong
     /// cannot be asked then: starting workers wait for the database, and answer nothing.
-    pub(super) async fn find_outage_at_start(&self) -> Option<Failure> {
+    pub(super) async fn find_outage_while_starting(&self) -> Option<Failure> {
         if self.running_processes().ok()?.starting == 0 {
             return None;
         }
@@ -56,7 +56,7 @@ impl Kong {
     }
 
     /// As [`Self::find_outage`], but asks only if an outage is known.
-    pub(crate) async fn confirm_outage(&self) -> Option<Failure> {
+    pub(crate) async fn recheck_known_outage(&self) -> Option<Failure> {
         self.database_outage.ongoing()?;
         self.find_outage().await
     }

@@ -85,7 +85,7 @@ impl ChangePlan<'_> {
 
 impl Kong {
     /// Takes Kong from `before` to `wanted`. The caller holds the change lock.
-    pub(super) async fn enact_locked(
+    pub(super) async fn change_plugins_locked(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,

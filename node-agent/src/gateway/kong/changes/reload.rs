@@ -84,7 +84,7 @@ impl Kong {
 
         // Do not go on while the database is down. Since Kong 3, `kong reload` checks that itself.
         // An older one does not, and a restart would leave Kong down.
-        if let Some(outage) = self.confirm_outage().await
+        if let Some(outage) = self.recheck_known_outage().await
             && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
         {
             return Err(NotSent(outage));

@@ -175,7 +175,7 @@ impl Kong {
         // kctl's nginx lines before and after the edit, and the keys that change with its plugin
         // servers.
         let mut keys = &old_conf.own_nginx_keys() | &new_conf.own_nginx_keys();
-        keys.extend(super::servers::shared_keys([
+        keys.extend(super::servers::user_keys_changed_for_servers([
             &old_conf,
             &new_conf,
             &prepared.conf,

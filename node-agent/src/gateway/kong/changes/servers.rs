@@ -77,7 +77,7 @@ impl Kong {
     pub(super) fn has_wanted_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
         let servers = self.choose_servers(wanted);
         let named = homes_in(conf);
-        self.servers_in(conf) == servers.iter().map(|server| server.digest).collect()
+        self.releases_with_servers_in(conf) == servers.iter().map(|server| server.digest).collect()
             && servers.iter().all(|server| named.contains(&server.home()))
     }
 
@@ -180,7 +180,7 @@ impl Kong {
 
     /// The releases whose servers are set up, and have the right settings in `conf` for this
     /// version of Kong.
-    pub(crate) fn servers_in(&self, conf: &NodeConf) -> BTreeSet<Digest> {
+    pub(crate) fn releases_with_servers_in(&self, conf: &NodeConf) -> BTreeSet<Digest> {
         let mut releases = BTreeSet::new();
         let Some(conf) = conf.as_conf() else {
             return releases;
@@ -232,7 +232,7 @@ fn prepared_servers(prepared: &KongEnv) -> Vec<Server> {
 
 /// The user's settings that kctl changes for its servers in any of these files: the list of server
 /// names, and the settings of each user's server that kctl has replaced.
-pub(super) fn shared_keys(files: [&NodeConf; 3]) -> BTreeSet<String> {
+pub(super) fn user_keys_changed_for_servers(files: [&NodeConf; 3]) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for conf in files.into_iter().filter_map(NodeConf::as_conf) {
         if conf.servers().iter().any(|server| settings::is_own(server)) {

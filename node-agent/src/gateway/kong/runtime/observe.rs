@@ -169,7 +169,7 @@ impl Kong {
         let conf = self.read_conf()?.conf;
         observation.conf_plugins = Some(conf.plugins()?);
         observation.conf_nginx = Some(conf.nginx());
-        observation.conf_servers = self.servers_in(&conf);
+        observation.conf_servers = self.releases_with_servers_in(&conf);
         observation.conf_link_dir = conf.link_dir(&self.managed_path);
         Ok(conf)
     }

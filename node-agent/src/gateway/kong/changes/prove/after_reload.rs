@@ -228,7 +228,7 @@ impl Kong {
             if is_loading {
                 database_checked_at = Instant::now();
             } else if database_checked_at.elapsed() > DATABASE_CHECK_INTERVAL {
-                if let Some(outage) = self.find_outage_at_start().await {
+                if let Some(outage) = self.find_outage_while_starting().await {
                     return Err(outage);
                 }
                 database_checked_at = Instant::now();

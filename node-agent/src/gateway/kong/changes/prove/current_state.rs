@@ -53,7 +53,7 @@ impl Kong {
 
         // If a known outage of the database still lasts, Kong cannot list its loaded plugins.
         // Workers with a proof still run the same plugins, so checking their files is enough.
-        if let Some(outage) = self.confirm_outage().await {
+        if let Some(outage) = self.recheck_known_outage().await {
             return if has_proof {
                 self.check_files(wanted, &prepared, &tree)
             } else {

@@ -45,7 +45,7 @@ impl ServerGroups {
 
 impl Kong {
     /// Moves a running server to the groups of `master`, once.
-    pub(super) async fn move_server(&self, server: &Server, master: ProcessId) {
+    pub(super) async fn move_server_to_cgroups(&self, server: &Server, master: ProcessId) {
         let home = server.home();
         let last_master = self
             .server_groups

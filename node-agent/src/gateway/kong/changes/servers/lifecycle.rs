@@ -121,7 +121,7 @@ impl Kong {
             Ok(false) => {}
             Err(failure) => tracing::debug!(%failure, "cannot start the keeper of a plugin server"),
         }
-        self.move_server(server, tree.master).await;
+        self.move_server_to_cgroups(server, tree.master).await;
     }
 
     async fn remove_server(&self, home: PathBuf) -> Result<(), Failure> {

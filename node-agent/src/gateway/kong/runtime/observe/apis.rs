@@ -93,7 +93,7 @@ impl Kong {
     }
 
     async fn ask_apis(&self, prepared: &KongEnv) -> ApiAnswers {
-        if self.confirm_outage().await.is_some() {
+        if self.recheck_known_outage().await.is_some() {
             return ApiAnswers::default();
         }
         let root = async { Some(self.admin_api(prepared)?.root().await) };

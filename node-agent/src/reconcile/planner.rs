@@ -47,7 +47,7 @@ impl NextStep {
 }
 
 /// The inputs for the decision about one plugin.
-pub(super) struct PluginRound<'a> {
+pub(super) struct PluginPlanner<'a> {
     pub(super) plugin: &'a PluginName,
     pub(super) spec: &'a PluginSpec,
     pub(super) observed: &'a NodeObservation,
@@ -55,7 +55,7 @@ pub(super) struct PluginRound<'a> {
     pub(super) now: Timestamp,
 }
 
-impl PluginRound<'_> {
+impl PluginPlanner<'_> {
     /// Returns `None` if the plugin needs nothing, or has to wait.
     pub(super) fn next_step(&self) -> Option<NextStep> {
         if self.is_held_after_restore() {

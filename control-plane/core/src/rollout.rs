@@ -51,6 +51,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant, NodeStatus, PluginStatus, Stage};
 use kctl_shared::time::Timestamp;
 
+pub use self::limits::NOTHING_LEFT;
 use crate::state::command::Command;
 use crate::state::fence;
 use crate::state::model::ClusterState;

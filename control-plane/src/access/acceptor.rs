@@ -186,7 +186,7 @@ impl Acceptor {
 
 impl fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Door")
+        f.debug_struct("Acceptor")
             .field("inside", &self.alpn)
             .finish_non_exhaustive()
     }
@@ -313,7 +313,7 @@ impl Connected for AcceptedConnection {
 
 impl fmt::Debug for AcceptedConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Served")
+        f.debug_struct("AcceptedConnection")
             .field("address", &self.peer.connection.address)
             .finish_non_exhaustive()
     }

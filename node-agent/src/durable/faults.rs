@@ -196,7 +196,10 @@ pub fn record_directory_sync(directory: &Path) {
 fn follow_durable_rename(unsynced: &mut Vec<Undo>, from: &Path, to: &Path) {
     unsynced.retain(|undo| !matches!(undo, Undo::Remove(path) if path.as_path() == from));
     for path in unsynced.iter_mut().filter_map(Undo::path) {
-        if let Ok(relative_path) = path.strip_prefix(from) {
+        // Joining an empty path would add a slash, and a file cannot be opened by such a name.
+        if path == from {
+            to.clone_into(path);
+        } else if let Ok(relative_path) = path.strip_prefix(from) {
             *path = to.join(relative_path);
         }
     }

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use kctl_control_plane::rollout::NOTHING_LEFT;
 use kctl_control_plane::state::ephemeral::EphemeralChange;
 use kctl_control_plane::state::maintenance::NodeChange;
 use kctl_control_plane::state::{ClusterState, Command};
@@ -128,9 +129,7 @@ impl LifecycleChecker {
         change: &NodeChange,
         snapshot: &Snapshot<'_>,
     ) -> CheckResult {
-        // The proof is a text for people, which says whether nothing is left on the node.
-        let was_empty =
-            matches!(change, NodeChange::Forget { proof, .. } if proof.starts_with("nothing"));
+        let was_empty = matches!(change, NodeChange::Forget { proof, .. } if proof == NOTHING_LEFT);
         // Skip a machine that was reinstalled or restored since: the proof was about its former
         // state.
         if was_empty

@@ -164,7 +164,10 @@ fn prove_plugins_handed_over(grant: Grant, status: &NodeStatus) -> Option<String
     is_handed_over.then(|| "it keeps its plugins, and its agent no longer manages them".into())
 }
 
-/// The same for a node that removes its plugins under `grant`.
+/// The proof of a node that has removed all of kctl's plugins.
+pub const NOTHING_LEFT: &str = "nothing of kctl's is left there";
+
+/// Returns the proof that a node has removed its plugins under `grant`, once its status shows that.
 fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
     if status.kong.state == KongState::Down {
         return Some("no Kong runs there; its files were left in place".into());
@@ -174,5 +177,5 @@ fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
         let was_installed_by_others = barrier::is_foreign(plugin);
         plugin.grant == grant && plugin.staged.is_empty() && (is_absent || was_installed_by_others)
     });
-    is_empty.then(|| "nothing of kctl's is left there".into())
+    is_empty.then(|| NOTHING_LEFT.into())
 }

@@ -258,7 +258,7 @@ pub(super) fn reject_taken_instance_names<'a>(
         } else {
             let message = format!("another entry has the instance name `{name}`");
             problems.push(duplicate_problem(
-                code,
+                code.clone(),
                 index,
                 first,
                 "instance_name",

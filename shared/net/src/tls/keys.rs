@@ -55,7 +55,7 @@ struct LoadedKeys {
 /// Hides the key.
 impl fmt::Debug for LoadedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Held")
+        f.write_str("LoadedKeys")
     }
 }
 

@@ -227,6 +227,7 @@ fn run_power_cuts(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, String>
                 .is_none_or(|stored_boot| stored_boot < boot)
         });
         if let Some((node, boot)) = lost {
+            members.kill();
             let now = recovered.get(node);
             return Err(format!(
                 "{node} was acknowledged at {boot} and is at {now:?} after cut {cut}"

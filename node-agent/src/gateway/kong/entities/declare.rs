@@ -205,7 +205,7 @@ impl Configurations for Kong {
         let is_in_edit = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
         if let Some(id) = rejections.keys().find(|id| !is_in_edit(id)) {
             let reason = format!(
-                "Kong rejects another plugin configuration in it {id}; \
+                "Kong rejects another plugin configuration in it ({id}); \
                  run `kong config parse` on it"
             );
             return Err(invalid(file.place(), reason));

@@ -116,9 +116,9 @@ impl Kong {
                 // There is no proof, and this install method puts every release into the same
                 // directory. Only the time of the files can tell.
                 None if release.method.has_shared_directory() => {
-                    resolve::plugin_changed_at(&path, self.prefix(), plugin).is_some_and(|at| {
-                        process::ticks_of(at) > oldest_start.saturating_add(ROUNDING_TICKS)
-                    })
+                    resolve::plugin_changed_at(&path, &self.working_dir(), plugin).is_some_and(
+                        |at| process::ticks_of(at) > oldest_start.saturating_add(ROUNDING_TICKS),
+                    )
                 }
                 // Each release has its own directory, so no other one can have been there.
                 None => false,

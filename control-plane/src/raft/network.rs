@@ -17,10 +17,10 @@ use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
 use kctl_shared::word_enum;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, RaftNetworkV2};
 use serde::Serialize;
@@ -45,9 +45,9 @@ pub(crate) const PEER_TIMEOUTS: Timeouts = Timeouts {
     keepalive: Duration::from_secs(1),
 };
 
-/// Pause before the next attempt to open a stream to a peer.
+/// Pause before the next attempt to reach a peer.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// Time limit for an exchange of rosters, and for a read index.
+/// Time limit for a heartbeat, an exchange of rosters, and a read index.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 word_enum! {
@@ -85,6 +85,7 @@ impl Network {
         Peer {
             member,
             client,
+            append_transport: AppendTransport::Stream,
             machine: self.machine.clone(),
             roster: self.roster.clone(),
         }
@@ -97,6 +98,23 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, node: &MemberAddress) -> Peer {
         self.peer(target, node)
     }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberAddress) -> Peer {
+        Peer {
+            append_transport: AppendTransport::SingleCalls,
+            ..self.peer(target, node)
+        }
+    }
+}
+
+/// How Raft's `AppendEntries` requests travel.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AppendTransport {
+    /// For log entries, see [`super::append`].
+    Stream,
+    /// For heartbeats, which every linearizable read waits for. A stream for each would take more
+    /// messages, and its end would make the follower check whether the leader still runs.
+    SingleCalls,
 }
 
 /// The connection to one other member.
@@ -104,6 +122,7 @@ pub(super) struct Peer {
     member: u64,
     /// An error if the member's address may not be dialled. Every call then fails with it.
     client: Result<RaftServiceClient<Channel>, Fault>,
+    append_transport: AppendTransport,
     machine: StateMachine,
     roster: Arc<Roster>,
 }
@@ -197,13 +216,29 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendResult, RPCError<TypeConfig>> {
-        let mut answers = self.stream_append(tokio_stream::once(rpc), option).await?;
-        answers
-            .next()
-            .await
-            .ok_or_else(|| unreachable("the peer did not answer"))?
+        let prev_log_id = rpc.prev_log_id;
+        let last_log_id = rpc.last_log_id();
+        let request = wire::AppendRequest::from(rpc);
+        // The option's time limit is one heartbeat interval, but Raft also uses a later answer.
+        match self.call(MessageKind::Append, &request, ASK_TIMEOUT).await {
+            Ok(wire::UnaryAppendResponse::Success) => Ok(Ok(last_log_id)),
+            Ok(wire::UnaryAppendResponse::HigherVote(vote)) => {
+                Ok(Err(AppendError::HigherVote(vote)))
+            }
+            Ok(wire::UnaryAppendResponse::Conflict) => {
+                let log_id = prev_log_id.ok_or_else(|| {
+                    unreachable("the peer reports a conflict before the first entry")
+                })?;
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            Err(error) => {
+                // Otherwise every read would dial a peer that is down.
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+                Err(error)
+            }
+        }
     }
 
     fn stream_append<'s, S>(
@@ -217,6 +252,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
+        if self.append_transport == AppendTransport::SingleCalls {
+            return stream_append_sequential(self, input, option);
+        }
         Box::pin(async move {
             let client = self.client()?;
             let template = self.envelope(MessageKind::Append, Vec::new());

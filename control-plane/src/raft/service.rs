@@ -164,7 +164,7 @@ impl RaftService for RaftRpc {
 
         self.admit(&request).await?;
         match MessageKind::parse(&request.kind) {
-            // Older leaders fall back to single calls if a stream is answered with `Unimplemented`.
+            // Heartbeats come as single calls. Older leaders may also send entries this way.
             Some(kind @ MessageKind::Append) => {
                 let result = self.raft.append_entries(decode_entries(&request)?).await;
                 let response = wire::UnaryAppendResponse::from(result.map_err(unavailable)?);

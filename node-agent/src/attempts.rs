@@ -10,8 +10,9 @@
 //! Several plugins may share a preflight or a reload. If that fails, they are retried *alone*, to
 //! find the faulty one.
 //!
-//! A preflight has one of two levels: `Parse` only loads the plugins, and `Boot` also
-//! starts a Kong. Wherever a tested release is an `Option`, `None` stands for the plugin's removal.
+//! A preflight has one of two levels: `Parse` loads the plugins and starts a Kong only where
+//! needed, such as for a stream listener. `Boot` always asks for that start. Wherever a tested
+//! release is an `Option`, `None` stands for the plugin's removal.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;

@@ -162,7 +162,8 @@ pub enum EnactError {
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Preflight {
-    /// Runs `kong config parse`, and starts a temporary Kong only if that fails.
+    /// Runs `kong config parse`. Starts a temporary Kong too if that fails or is not enough: for
+    /// example, if the node has a stream listener, or its Kong lacks the command.
     #[default]
     Parse,
     /// Always starts a temporary Kong too.

@@ -94,7 +94,7 @@ impl Packages {
         Ok(Self {
             luarocks: Luarocks {
                 bin: luarocks,
-                agent: None,
+                agent_config: None,
             },
             ..Self::read_only(root)
         })
@@ -106,7 +106,7 @@ impl Packages {
     /// `LUA_DIR`.
     pub fn from_config(config: &Config) -> Result<Self, Fault> {
         let mut packages = Self::open(&config.lua_dir, config.kong.luarocks.clone())?;
-        packages.luarocks.agent = Some(config.clone().into());
+        packages.luarocks.agent_config = Some(config.clone().into());
         relocation::copy_releases(config, &packages.staging_dir())
             .map_err(|error| lua_dir_fault(&config.lua_dir, &error))?;
         Ok(packages)

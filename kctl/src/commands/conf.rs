@@ -169,7 +169,7 @@ fn choose_grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
 /// The name of the setting that lists the plugins.
 fn plugins_key(grammar: Grammar) -> &'static str {
     match grammar {
-        Grammar::Conf(style) => style.lists.key(),
+        Grammar::Conf(style) => style.lists.key_for_new_names(),
         Grammar::Yml(key) => YmlKey::as_str(key),
     }
 }

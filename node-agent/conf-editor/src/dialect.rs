@@ -123,7 +123,7 @@ impl Dialect {
     /// The key that lists plugins, for messages.
     pub fn plugins_key(&self) -> &'static str {
         match self.grammar {
-            Grammar::Conf(style) => style.lists.key(),
+            Grammar::Conf(style) => style.lists.key_for_new_names(),
             Grammar::Yml(key) => key.as_str(),
         }
     }

@@ -107,7 +107,7 @@ impl KongConf {
 
     /// Whether this Kong takes plugins from the list `key`.
     pub fn reads_plugins_from(&self, key: &str) -> bool {
-        self.style.lists.keys().contains(&key)
+        self.style.lists.all_keys().contains(&key)
     }
 
     /// All keys at the top level.
@@ -213,7 +213,7 @@ impl KongConf {
 
         // The keys that may differ afterwards: kctl's keys both before and after each edit.
         let mut edited_keys = BTreeSet::from(["lua_package_path".to_owned()]);
-        edited_keys.extend(self.style.lists.keys().iter().map(ToString::to_string));
+        edited_keys.extend(self.style.lists.all_keys().iter().map(ToString::to_string));
         if let Some(wanted) = &change.nginx {
             edited_keys.extend(self.own_nginx_keys());
             edited_keys.extend(wanted.iter().map(|setting| setting.key.clone()));
@@ -241,7 +241,7 @@ impl KongConf {
                 format!(
                     "the `{}` or `lua_package_path` line is written in a way that cannot be \
                      changed safely; write it on one line, without a comment after it",
-                    self.style.lists.key()
+                    self.style.lists.key_for_new_names()
                 ),
             ));
         }

@@ -66,7 +66,8 @@ pub struct Facts {
     /// Bundled plugins with another copy on the user's own Lua path.
     pub shadowed_bundled_plugins: BTreeMap<String, PathBuf>,
     /// The errors of a *scratch Kong*: a second Kong that the doctor starts in a temporary prefix,
-    /// with the plugins of kong.conf. Empty if all plugins load; `None` if that test did not run.
+    /// with the plugins of kong.conf. Empty if all plugins load, and also if the list is empty or
+    /// unreadable and so was not tested. `None` if the test has no result for another reason.
     pub load_failures: Option<Vec<LoadFailure>>,
     /// Why that test did not run, or ran only in part.
     pub untested_reason: Option<Failure>,
@@ -331,6 +332,7 @@ impl Facts {
     }
 
     /// Whether the test in a scratch Kong has a result, and found no plugin that fails to load.
+    /// Also true for an empty or unreadable list, which is not tested.
     pub fn has_passed_load_test(&self) -> bool {
         self.load_failures.as_ref().is_some_and(Vec::is_empty)
     }

@@ -127,9 +127,9 @@ fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 
 fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = Vec::new();
-    // The database is checked right before the scratch Kong runs.
-    let has_scratch_kong_run = facts.load_failures.is_some();
-    let was_database_checked = facts.database.is_used && has_scratch_kong_run;
+    // The database is checked right before the test that loads the plugins.
+    let has_load_test_result = facts.load_failures.is_some();
+    let was_database_checked = facts.database.is_used && has_load_test_result;
     if was_database_checked
         && has_none(findings, DATABASE)
         && has_none(

@@ -1,6 +1,5 @@
 //! Lists the entities that use a plugin, when the leader asks for the preview of a removal. An
-//! *entity*
-//! is a plugin configuration in Kong.
+//! *entity* is a plugin configuration in Kong.
 //!
 //! The leader's request to finish database migrations is handled here too, and shares the limit on
 //! concurrent requests.

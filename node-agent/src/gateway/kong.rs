@@ -1,7 +1,8 @@
 //! The [`super::Gateway`] for Kong: runs its command line and queries its HTTP APIs.
 //!
-//! This file has the adapter's state, and the accessors that all jobs share. Each submodule
-//! implements the traits of one job.
+//! This file has the adapter's state, and the accessors that all jobs share. `changes`, `entities`,
+//! `runtime` and `traffic` each implement the traits of one job. `api_clients` and `conf_edit` have
+//! helpers for them.
 //!
 //! Kong's configuration exists in three places, which may differ: in kong.conf, in the *prepared*
 //! files that `kong prepare` renders into the prefix, and in the running workers. A reload
@@ -10,23 +11,24 @@
 //! Before a change, the *preflight* tests the plugins in a second, *scratch* Kong. After it, the
 //! *proof* checks that the new workers run them. The *dialect* has the features of Kong's version.
 
+mod api_clients;
 mod changes;
+mod conf_edit;
 mod entities;
 mod runtime;
 mod traffic;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::ReloadMethod;
-use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
+use kctl_conf_editor::kong_conf::ManagedLuaPath;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::DroppedValues;
 use kctl_shared::name::PluginName;
-use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -39,7 +41,7 @@ use self::entities::{declare, detach, memory_only};
 use self::runtime::{dialect, servers, upgrade};
 use self::traffic::gauges;
 use super::adapter_state::AdapterStateFile;
-use super::admin_api::{AdminApi, Credentials, LastOutage};
+use super::admin_api::{Credentials, LastOutage};
 use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_env::KongEnv;
@@ -50,7 +52,7 @@ use super::installation::cli::Cli;
 use super::installation::locate;
 use super::process::{self, ProcessTree, supervised, working_directory};
 use super::scratch::preflight;
-use super::{Preflight, WantedPlugins, scratch};
+use super::{Preflight, scratch};
 use crate::servers::Variables;
 
 /// Where a node's Kong is. All paths are absolute.
@@ -116,50 +118,80 @@ impl Default for Limits {
 pub struct Kong {
     config: KongConfig,
     limits: Limits,
-    /// Recognizes kctl's entries in `lua_package_path`.
-    managed_path: ManagedLuaPath,
+    /// What the adapter must still know after a restart of the agent.
+    state_file: AdapterStateFile,
+
+    // How Kong is installed and started.
+    /// The user and the variables of Kong's master.
     identity: IdentityCache,
-    /// Where the links to kong.conf and to the declarative file lead.
-    targets: KnownTargets,
+    working_dir_cache: working_directory::WorkingDirCache,
     /// The `KONG_*` variables that Kong's commands need to render the running settings.
     environment_cache: EnvironmentCache,
-    state_file: AdapterStateFile,
     /// The cached result of `kong version`.
     version_answer: Mutex<Option<dialect::VersionAnswer>>,
+    /// Where the links to kong.conf and to the declarative file lead.
+    targets: KnownTargets,
 
-    // What is known about the entities on data planes, in files and in memory.
-    detach_watches: detach::DetachWatches,
-    declared_names_cache: Mutex<Option<declare::CachedNames>>,
-    posted_cache: memory_only::PostedCache,
-    config_cache: ConfigCache,
-
-    working_dir_cache: working_directory::WorkingDirCache,
-    /// The positions in Kong's logs, and the figures from its APIs, for traffic samples.
-    sampler: Mutex<traffic::Sampler>,
-    gauges: Mutex<gauges::Readings>,
-    /// When Kong last said that it is ready, unless it was reloaded since.
-    ready_at: Mutex<Option<Instant>>,
-    database_outage: LastOutage,
+    // Changing the list of plugins (`changes`).
+    /// Allows one change at a time.
+    change_lock: tokio::sync::Mutex<()>,
+    /// Recognizes kctl's entries in `lua_package_path`.
+    managed_path: ManagedLuaPath,
     /// Wakes a change that waits for its proof, so that it rolls back.
     proof_given_up: Notify,
+    /// Reloads and restarts since the agent started.
+    reloads: AtomicU64,
+    /// What earlier attempts to migrate found out about the database.
     migration_facts: Mutex<migrate::MigrationFacts>,
+    /// The agent's moves of plugin servers, the processes of plugins in Go, between cgroups.
+    server_groups: Mutex<ServerGroups>,
+
+    // Observing the running Kong (`runtime`).
+    /// When Kong last said that it is ready, unless it was reloaded since.
+    ready_at: Mutex<Option<Instant>>,
+    /// The latest outage of the database that a request to Kong's APIs has met.
+    database_outage: LastOutage,
+    /// The last check of the plugin servers, and the failures that it found.
+    server_outages: servers::OutageCache,
+    /// Whether another version of Kong was installed while this one runs.
+    upgrade: Mutex<upgrade::UpgradeWatch>,
+    notices: Notices,
+
+    // Finding and changing the configurations of plugins (`entities`).
+    entity_state: EntityState,
+
+    // Measuring requests (`traffic`).
+    /// The open sources of traffic samples, and how far each was read.
+    sampler: Mutex<traffic::Sampler>,
+    /// The figures that Kong's APIs have given since the last sample.
+    gauges: Mutex<gauges::Readings>,
+}
+
+/// Findings of earlier changes and preflights, which later observations report to users.
+#[derive(Debug, Default)]
+struct Notices {
     /// What still keeps Kong from starting after the last fix.
     start_obstacle: Mutex<Option<Failure>>,
     /// What the last preflight could not check.
     skipped_checks: Mutex<Option<Failure>>,
     /// The configured values for which the latest releases have no field, to report to users.
     dropped_values: Mutex<Vec<DroppedValues>>,
-    server_outages: servers::OutageCache,
-    server_groups: Mutex<ServerGroups>,
-    /// Whether another version of Kong was installed while this one runs.
-    upgrade: Mutex<upgrade::UpgradeWatch>,
     /// The last change was the first on this node, and Kong's start command was not visible. The
     /// agent then warns that a `KONG_PLUGINS` in that command could override kong.conf.
     start_unseen: AtomicBool,
-    /// Reloads and restarts since the agent started.
-    reloads: AtomicU64,
-    /// One change at a time.
-    change_lock: tokio::sync::Mutex<()>,
+}
+
+/// What is known about plugin configurations (*entities*) on data planes, in files and in memory.
+#[derive(Debug, Default)]
+struct EntityState {
+    /// The progress of each removal that waits for data planes.
+    detach_watches: detach::DetachWatches,
+    /// The result of the last reading of the declarative file.
+    declared_names_cache: Mutex<Option<declare::CachedNames>>,
+    /// Findings about a Kong whose configuration was posted to its Admin API.
+    posted_cache: memory_only::PostedCache,
+    /// The plugins that are named in Kong's own cache of its configuration.
+    config_cache: ConfigCache,
 }
 
 impl Kong {
@@ -189,10 +221,7 @@ impl Kong {
             environment_cache: EnvironmentCache::default(),
             state_file,
             version_answer: Mutex::default(),
-            detach_watches: detach::DetachWatches::default(),
-            declared_names_cache: Mutex::default(),
-            posted_cache: memory_only::PostedCache::default(),
-            config_cache: ConfigCache::default(),
+            entity_state: EntityState::default(),
             working_dir_cache: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),
             gauges: Mutex::default(),
@@ -200,13 +229,10 @@ impl Kong {
             database_outage: LastOutage::default(),
             proof_given_up: Notify::new(),
             migration_facts: Mutex::default(),
-            start_obstacle: Mutex::default(),
-            skipped_checks: Mutex::default(),
-            dropped_values: Mutex::default(),
+            notices: Notices::default(),
             server_outages: servers::OutageCache::default(),
             server_groups: Mutex::default(),
             upgrade: Mutex::default(),
-            start_unseen: AtomicBool::default(),
             reloads: AtomicU64::new(0),
             change_lock: tokio::sync::Mutex::default(),
         }
@@ -234,9 +260,10 @@ impl Kong {
         };
         let file = read(path, grammar)?;
 
-        if let Some(place) = file.place() {
+        // The path may be a link. If it leads elsewhere than last time, the new target is checked.
+        if let Some(place) = file.resolved_place() {
             self.targets
-                .accept(path, place)
+                .check_and_record(path, place)
                 .map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
         }
         file.check_readable_by(|| self.identity())?;
@@ -308,90 +335,6 @@ impl Kong {
             node_prefix: Some(self.prefix().to_owned()),
             ..cli
         })
-    }
-
-    fn admin_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
-        AdminApi::admin(prepared, &self.config.credentials, self.limits.http)
-            .map(|api| api.recording_in(&self.database_outage))
-    }
-
-    fn status_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
-        AdminApi::status(prepared, &self.config.credentials, self.limits.http)
-            .map(|api| api.recording_in(&self.database_outage))
-    }
-
-    /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
-    async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
-        for api in [self.admin_api(prepared), self.status_api(prepared)]
-            .into_iter()
-            .flatten()
-        {
-            api.check_certificates().await?;
-        }
-        Ok(())
-    }
-
-    /// The Admin API, or an error where there is none.
-    fn entities_api(&self) -> Result<AdminApi, Failure> {
-        let prepared = self.read_prepared()?;
-        self.admin_api(&prepared).ok_or_else(|| {
-            let message = "this node has no Admin API that the agent can use (admin_listen)";
-            Failure::new(Code::NO_ADMIN_API, message)
-        })
-    }
-
-    /// The edit that makes the configuration file match `wanted`.
-    fn change_for(&self, wanted: &WantedPlugins) -> ConfChange {
-        ConfChange {
-            add: wanted.listed.keys().map(ToString::to_string).collect(),
-            remove: wanted.unlisted.iter().map(ToString::to_string).collect(),
-            link_dir: wanted.link_dir.clone(),
-            nginx: Some(wanted.nginx()),
-            servers: Some(self.settings_of(&self.choose_servers(wanted))),
-        }
-    }
-
-    /// The text with `change` applied, if this Kong supports it.
-    ///
-    /// # Errors
-    /// `NGINX_UNSUPPORTED`, `KONG_VERSION_UNSUPPORTED`, and those of the editor.
-    fn apply_change(&self, conf: &ConfFile, change: &ConfChange) -> Result<Vec<u8>, Failure> {
-        let dialect = self.dialect();
-        if !dialect.can_inject_directives()
-            && let Some(setting) = change.nginx.iter().flatten().next()
-        {
-            let version = dialect.version;
-            let message = format!(
-                "Kong {version} cannot pass `{setting}` from kong.conf to nginx; \
-                 Kong 0.15 and later can"
-            );
-            return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
-        }
-        if dialect.version.major_minor() < (2, 4)
-            && let Some((plugin, _)) = change.servers.iter().flatten().next()
-        {
-            let message = format!(
-                "Kong {} cannot run {plugin}; plugins in Go need Kong 2.4 or later",
-                dialect.version
-            );
-            return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
-        }
-        conf.conf.edit(change, &self.managed_path)
-    }
-
-    /// nginx settings that kctl manages: wanted now, proven before, or in one of kctl's lines.
-    fn managed_nginx_settings(
-        &self,
-        conf: &ConfFile,
-        wanted: &WantedPlugins,
-    ) -> BTreeSet<NginxSetting> {
-        // kctl's lines are all nginx settings of kong.conf except those that the user wrote.
-        let mut settings = &conf.conf.nginx() - &conf.conf.users_nginx();
-        settings.extend(wanted.nginx());
-        if let Some(proof) = self.state_file.snapshot().proof {
-            settings.extend(proof.wanted.nginx());
-        }
-        settings
     }
 
     /// Returns `outcome`, but blocks while Kong's container shuts down. The agent must not report a

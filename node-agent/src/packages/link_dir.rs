@@ -8,8 +8,9 @@
 //! releases inside its workers.
 //!
 //! A *placement* is a release with the method that installed it. Its *staged* files are the agent's
-//! own copy, and its *placed* files are those that Kong loads. The two differ only for a release in
-//! a shared LuaRocks tree.
+//! own copy; the method `path` makes no copy, and uses the files where they were found. Its
+//! *placed* files are those that Kong loads. The two differ only for a release in a shared LuaRocks
+//! tree.
 //!
 //! A release that is used *in place* needs no link, because Kong finds it on the user's own Lua
 //! path.

@@ -39,7 +39,7 @@ pub(super) struct Luarocks {
     /// The configured executable; `None` searches for it.
     pub bin: Option<PathBuf>,
     /// The agent's configuration, for Kong's location and the agent's former Lua directory.
-    pub agent: Option<Arc<Config>>,
+    pub agent_config: Option<Arc<Config>>,
 }
 
 /// A rock, with the name and version that a tree uses.

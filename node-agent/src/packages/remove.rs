@@ -91,7 +91,7 @@ impl Packages {
             .map(|(_, files, extras)| (files, extras))
             .unwrap_or_default();
 
-        let work_dir = self.create_work_dir(Some(tree))?;
+        let work_dir = self.create_work_dir_for_tree(tree)?;
         let tree = self.tree(plugin, tree);
         let foreign_files = tree
             .undeploy(&work_dir, &placement.digest, &files, &extras)
@@ -119,7 +119,7 @@ impl Packages {
 
         // Let LuaRocks uninstall its rocks, unless it runs as another user than the agent, who owns
         // this tree. In any case, the whole tree is deleted below.
-        let work_dir = self.create_work_dir(None)?;
+        let work_dir = self.create_private_work_dir()?;
         if !work_dir.rights.drops_root() {
             for rock in luarocks::installed_rocks(&tree) {
                 if let Err(failure) = self.luarocks.remove(&work_dir, &tree, &rock).await {

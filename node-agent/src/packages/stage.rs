@@ -272,7 +272,7 @@ impl Packages {
             Method::Luarocks {
                 tree: Some(tree), ..
             } => {
-                let work_dir = self.create_work_dir(Some(Path::new(tree)))?;
+                let work_dir = self.create_work_dir_for_tree(Path::new(tree))?;
                 let tree = RockTree {
                     extras,
                     ..self.tree(plugin, Path::new(tree))
@@ -297,7 +297,7 @@ impl Packages {
         package: &Package,
         make: bool,
     ) -> Result<(), Failure> {
-        let work_dir = self.create_work_dir(None)?;
+        let work_dir = self.create_private_work_dir()?;
         if !work_dir.rights.drops_root() {
             return self.luarocks.install(&work_dir, tree, package, make).await;
         }
@@ -320,7 +320,7 @@ impl Packages {
             let Some(tree) = release.method.shared_tree() else {
                 continue;
             };
-            let work_dir = self.create_work_dir(Some(tree))?;
+            let work_dir = self.create_work_dir_for_tree(tree)?;
             let package = self.repack(plugin, release)?;
             let tree = RockTree {
                 extras: extra_paths(&package),

@@ -84,7 +84,7 @@ impl RockTree<'_> {
     fn read_claim(&self) -> Option<Claim> {
         let mut claim: Claim = durable::read_json(&self.claim_path())?;
         // After a move of the agent's `lua_dir`, the claim may still name the former one.
-        if let Some(agent) = &self.luarocks.agent
+        if let Some(agent) = &self.luarocks.agent_config
             && let Some(former_lua_dir) = &agent.former_lua_dir
             && claim.owners.contains(former_lua_dir)
         {
@@ -411,7 +411,7 @@ impl RockTree<'_> {
             {
                 let path = entry.path();
                 work_dir
-                    .remove_tree(&path)
+                    .remove_dir_all(&path)
                     .map_err(|e| io_failure("cannot delete", &path, &e))?;
             }
         }
@@ -430,7 +430,7 @@ impl RockTree<'_> {
             .map(|entry| entry.path())
             .filter(|dir| dir.is_dir() && !dir.join("rock_manifest").exists());
         for version in incomplete_versions {
-            if let Err(error) = work_dir.remove_tree(&version) {
+            if let Err(error) = work_dir.remove_dir_all(&version) {
                 tracing::warn!(
                     %error, path = %version.display(),
                     "could not delete an incomplete rock"

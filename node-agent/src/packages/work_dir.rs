@@ -1,8 +1,10 @@
 //! Chooses the user that runs LuaRocks, and gives that user a temporary directory to work in.
 //!
+//! A *tree* is a directory into which LuaRocks installs packages, such as /usr/local.
+//!
 //! Kong's package gives LuaRocks and the system's tree to Kong's user, who can therefore replace
-//! their code. Root must not run or write such files with its own rights (I26), so the agent acts
-//! as their owner.
+//! their code. Root must not run or write such files with its own rights (invariant I26, "Rights",
+//! in ARCHITECTURE.md), so the agent acts as their owner.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -27,20 +29,35 @@ pub(super) struct WorkDir {
 }
 
 impl Packages {
-    /// Prepares for work on a shared `tree`, or with `None` on a tree of the agent's own.
-    pub(super) fn create_work_dir(&self, tree: Option<&Path>) -> Result<WorkDir, Failure> {
-        let mut used_paths = Vec::new();
-        if let Some(tree) = tree {
-            used_paths.extend([tree.join(TREE_LUA_DIR), tree.join(TREE_RECORDS_DIR)]);
-        }
-        used_paths.extend(self.luarocks.find().ok());
-        let rights = match used_paths.iter().find_map(|path| find_other_owner(path)) {
-            // A master that is root runs that user's files at every start anyway. Then root loses
-            // nothing by running LuaRocks itself.
-            Some(owner) if !self.is_kong_root() => owner,
-            _ => Rights::own(),
-        };
+    /// Prepares for work on a tree that only the agent uses.
+    pub(super) fn create_private_work_dir(&self) -> Result<WorkDir, Failure> {
+        self.create_work_dir(self.choose_user(&[]))
+    }
 
+    /// Prepares for work on a `tree` that the agent shares with others.
+    pub(super) fn create_work_dir_for_tree(&self, tree: &Path) -> Result<WorkDir, Failure> {
+        let shared_dirs = [tree.join(TREE_LUA_DIR), tree.join(TREE_RECORDS_DIR)];
+        self.create_work_dir(self.choose_user(&shared_dirs))
+    }
+
+    /// Chooses who runs LuaRocks. If a user other than root owns one of `shared_dirs` or the
+    /// LuaRocks executable, it is the first such user. Otherwise it is the agent's own user.
+    fn choose_user(&self, shared_dirs: &[PathBuf]) -> Rights {
+        let mut used_paths = shared_dirs.to_vec();
+        used_paths.extend(self.luarocks.find().ok());
+        let Some(owner) = used_paths.iter().find_map(|path| find_other_owner(path)) else {
+            return Rights::own();
+        };
+        if self.is_kong_root() {
+            // Kong already runs the owner's files as root at every start, so acting as the owner
+            // would protect nothing.
+            return Rights::own();
+        }
+        owner
+    }
+
+    /// Creates a temporary directory that the user with `rights` can write.
+    fn create_work_dir(&self, rights: Rights) -> Result<WorkDir, Failure> {
         let work_dir = WorkDir {
             rights,
             directory: self.create_staging_dir()?,
@@ -54,16 +71,16 @@ impl Packages {
         Ok(work_dir)
     }
 
-    /// Whether Kong's master runs as root, given that the agent does.
+    /// Whether Kong's master runs as root, given that the agent does. False if that is unknown.
     fn is_kong_root(&self) -> bool {
-        let Some(agent) = &self.luarocks.agent else {
+        let Some(config) = &self.luarocks.agent_config else {
             return false;
         };
-        // In a container, `run` starts both the agent and Kong.
-        if agent.is_supervised {
+        // In a container, `run` starts both the agent and Kong, so they have the same user.
+        if config.is_supervised {
             return true;
         }
-        let Ok(kong) = agent.kong() else {
+        let Ok(kong) = config.kong() else {
             return false;
         };
         let identity = Identity::find(kong.paths(), ProcessTree::of(&kong.prefix).as_ref());
@@ -80,7 +97,7 @@ impl WorkDir {
         self.rights.act(|| fs::remove_file(path))
     }
 
-    pub fn remove_tree(&self, path: &Path) -> io::Result<()> {
+    pub fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.rights.act(|| fs::remove_dir_all(path))
     }
 

@@ -72,7 +72,8 @@ pub(super) struct Rockspec {
     pub dependencies: Vec<String>,
     /// The directory of the sources within their archive, if the rockspec names it.
     pub source_dir: Option<String>,
-    /// Set if the rockspec's build or hooks run commands, which kctl never does.
+    /// Set if the rockspec's build or hooks run commands. kctl runs a build only with
+    /// `--allow-build`.
     pub refusal: Option<Fault>,
     /// Harmless mistakes: (rule, sentence).
     pub warnings: Vec<(Code, String)>,

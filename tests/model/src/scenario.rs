@@ -4,8 +4,8 @@
 //! few faults, and lists the goals that must be reachable with them. `Done` is a removal that
 //! succeeded, and `Compensated` one that was aborted and restored everything.
 //!
-//! `members` are the nodes at the start. An *entity* is a configuration of the plugin in Kong. A
-//! `budget` says how often each fault may happen. The less obvious faults are:
+//! An *entity* is a configuration of the plugin in Kong. A `budget` says how often each fault may
+//! happen. The less obvious faults are:
 //!
 //! - `recreations`: a user creates an entity during the removal.
 //! - `depositions`: the leader is replaced without knowing it; `stale` counts its later proposals.
@@ -49,7 +49,7 @@ const NO_FAULTS: Budget = Budget {
 const REMOVE: Setup = Setup {
     name: "remove",
     admins: NODE_0,
-    members: NODES_0_1,
+    initial_nodes: NODES_0_1,
     installed: true,
     entities: ONE_ENTITY,
     requests: &[Kind::Remove],
@@ -82,7 +82,7 @@ pub const ALL: &[Setup] = &[
     Setup {
         name: "remove, two admins",
         admins: NODES_0_2,
-        members: ALL_THREE,
+        initial_nodes: ALL_THREE,
         ..REMOVE
     },
     Setup {
@@ -97,7 +97,7 @@ pub const ALL: &[Setup] = &[
     Setup {
         name: "re-create, two admins",
         admins: NODES_0_2,
-        members: NODES_0_2,
+        initial_nodes: NODES_0_2,
         budget: Budget {
             recreations: 1,
             ..NO_FAULTS
@@ -126,7 +126,7 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "abort, re-create",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             aborts: 1,
             recreations: 1,
@@ -142,7 +142,7 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "abort, late",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             aborts: 1,
             delayed: 1,
@@ -153,7 +153,7 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "depose",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             depositions: 1,
             stale: 1,
@@ -164,7 +164,7 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "depose, abort",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             depositions: 1,
             stale: 1,
@@ -177,7 +177,7 @@ pub const ALL: &[Setup] = &[
     Setup {
         name: "depose, abort, two admins",
         admins: NODES_0_2,
-        members: NODES_0_2,
+        initial_nodes: NODES_0_2,
         budget: Budget {
             depositions: 1,
             aborts: 1,
@@ -188,7 +188,7 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "join",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             joins: 1,
             ..NO_FAULTS
@@ -218,7 +218,7 @@ pub const ALL: &[Setup] = &[
     Setup {
         name: "leave, two admins",
         admins: NODES_0_2,
-        members: NODES_0_2,
+        initial_nodes: NODES_0_2,
         budget: Budget {
             leaves: 1,
             ..NO_FAULTS
@@ -250,7 +250,7 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "install, join",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             joins: 1,
             aborts: 1,
@@ -262,7 +262,7 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "install, then remove",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         requests: &[Kind::Install, Kind::Remove],
         budget: Budget {
             depositions: 1,
@@ -309,7 +309,7 @@ pub const LARGE: &[Setup] = &[
     },
     Setup {
         name: "join, crash",
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             joins: 1,
             crashes: 1,
@@ -321,7 +321,7 @@ pub const LARGE: &[Setup] = &[
     Setup {
         name: "abort, silence",
         admins: NODES_0_2,
-        members: NODES_0_2,
+        initial_nodes: NODES_0_2,
         budget: Budget {
             aborts: 1,
             silences: 1,
@@ -333,7 +333,7 @@ pub const LARGE: &[Setup] = &[
     Setup {
         name: "join, re-create",
         admins: NODES_0_1,
-        members: NODE_0,
+        initial_nodes: NODE_0,
         budget: Budget {
             joins: 1,
             recreations: 1,
@@ -371,7 +371,7 @@ pub const ENDLESS: &[Setup] = &[
     Setup {
         name: "abort, silence, late",
         admins: NODES_0_2,
-        members: NODES_0_2,
+        initial_nodes: NODES_0_2,
         budget: Budget {
             aborts: 1,
             silences: 1,

@@ -20,8 +20,8 @@ pub struct Setup {
     /// Nodes with an Admin API.
     pub admins: Mask,
     /// Nodes that are registered from the beginning.
-    pub members: Mask,
-    /// The plugin is installed on all members.
+    pub initial_nodes: Mask,
+    /// The plugin is already installed on all initial nodes.
     pub installed: bool,
     /// Plugin entities that exist at the beginning, a bit each.
     pub entities: Mask,
@@ -111,54 +111,61 @@ impl Goal {
     }
 }
 
-/// A bug to plant. Each leaves out one guard, and a test shows that an invariant then fails.
+/// A bug to plant. Each leaves out one guard, and a test shows that an invariant then fails. Each
+/// description says what goes wrong with the bug in place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// `apply` trusts that the operation is still at the step that the proposer saw.
+    /// A command is applied although the operation has left the step for which the leader proposed
+    /// it.
     GuardOnlyAtPropose,
-    /// The Admin API fence and the unload barrier wait for no scan.
+    /// A removal passes the fence and the unload barrier without a scan for new entities.
     SkipAdminFence,
-    /// Nodes without an Admin API drop the plugin first.
+    /// Nodes with an Admin API drop the plugin last instead of first, so users can still create
+    /// entities that the other nodes cannot run.
     DisableOrderReversed,
-    /// Any answer to a grant counts as proof.
+    /// The leader counts a node as verified once it answers its grant, even if the report does not
+    /// show the wanted state.
     AppliedCountsAsVerified,
-    /// Files are deleted while old workers need them.
+    /// The plugin's files are deleted while Kong's workers from before the reload still need them.
     OldWorkersIgnored,
-    /// An agent accepts the spec before its current one. In this name and the next, "fence" means
-    /// the agent's check against outdated specs.
+    /// An agent accepts a spec that is one generation older than its current one. In this name and
+    /// the next, "fence" is the agent's check against outdated specs, not the removal's checkpoint.
     FenceOffByOne,
-    /// A restarted agent accepts any spec.
+    /// An agent forgets its spec when it restarts, and so accepts an outdated one.
     FenceForgotten,
-    /// Reports count that are from before a restart, or from a decommissioned node.
+    /// The leader accepts reports from before an agent's restart, and from decommissioned nodes.
     NoIncarnationCheck,
-    /// The applier deletes entities that were not recorded.
+    /// The applier deletes all entities of the plugin, instead of only those that the operation has
+    /// recorded.
     DeleteByName,
-    /// Nodes that join take no part in the running operation.
+    /// A node that joins is not added to the running operation, whether install or removal.
     FrozenMembers,
-    /// Nodes that join take no part in a running removal.
+    /// A node that joins is added to a running install, but not to a running removal.
     JoinerStraightToActive,
     /// A removal can be aborted while files are being deleted.
     AbortAfterUnloadBarrier,
     /// The fence counts a scan that began before the last node dropped the plugin, if its result
     /// arrives later.
     FenceByArrival,
-    /// A node that joins after the point of no return gets the spec from before the removal.
+    /// A node that joins after the unload barrier is still told to run the plugin.
     JoinerEnabledAfterUnloadBarrier,
-    /// A rollback can leave out nodes that were dispatched, if its proposer did not know about
-    /// them.
+    /// A rollback is accepted although it leaves out a node that got its grant after the rollback
+    /// was planned.
     RollbackUnchecked,
     /// A node counts as done when no worker has the plugin, although its kong.conf still lists it.
     ListedCountsAsGone,
     /// A node keeps running a plugin that its kong.conf no longer lists.
     UnlistedLeftRunning,
-    /// A lease is renewed with the node's stream, even if the node still works on a former task.
+    /// Being connected is enough to renew a node's lease, even if the node still works on a former
+    /// task.
     LeaseOfTheStream,
-    /// An applier takes over without waiting for the former one's lease.
+    /// A new applier takes over before the former applier's lease has expired.
     LeaseIgnored,
-    /// Steps that are expanded later include nodes that have left.
+    /// Steps that are added to a running operation include nodes that have left.
     LeaverAskedAgain,
-    /// A leaving node is forgotten as soon as it has received its spec.
+    /// The leader forgets a leaving node although its report still shows the plugin.
     ForgottenUnproven,
-    /// An applier is assigned even if another one was assigned since that decision.
+    /// A delayed command to assign an applier replaces an applier that was assigned in the
+    /// meantime.
     AssignUnchecked,
 }

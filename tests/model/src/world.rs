@@ -50,7 +50,7 @@ impl World {
     /// The first state: each member has registered, matches its spec, and has reported that.
     pub fn new(setup: &Setup) -> Self {
         let boots = std::array::from_fn(|node| {
-            if has(setup.members, node) {
+            if has(setup.initial_nodes, node) {
                 FIRST_BOOT
             } else {
                 UNREGISTERED
@@ -68,15 +68,15 @@ impl World {
             operations: Vec::new(),
         };
         let machines = std::array::from_fn(|node| {
-            let is_member = has(setup.members, node);
-            let spec = if is_member {
+            let is_initial_node = has(setup.initial_nodes, node);
+            let spec = if is_initial_node {
                 node_spec(setup, &cluster, node)
             } else {
                 Default::default()
             };
-            let mut machine = Machine::at_rest(is_member && setup.installed, spec);
+            let mut machine = Machine::at_rest(is_initial_node && setup.installed, spec);
             machine.boot = FIRST_BOOT;
-            machine.report_in_flight = is_member.then(|| machine.report());
+            machine.report_in_flight = is_initial_node.then(|| machine.report());
             machine
         });
         let reports = std::array::from_fn(|node| machines[node].report_in_flight);

@@ -31,8 +31,8 @@ pub(crate) enum WaveGate {
     Closed(Option<Command>),
 }
 
-/// Decides whether a wave may pass, once each of its nodes is verified, failed or excused. Adds the
-/// reasons for waiting to `round.waiting`.
+/// Decides whether a wave may pass, once each of its nodes is verified, failed or excused. A wave
+/// that a user has promoted may always pass. Adds the reasons for waiting to `round.waiting`.
 pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
     let cursor = operation.cursor;
@@ -40,8 +40,8 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         return WaveGate::Open;
     }
 
-    // Waves that load a release are always checked. Those of a removal are checked only if the
-    // policy asks for a bake.
+    // A wave is checked only if another step follows. For a wave that enables no release, the
+    // policy must also ask for a bake.
     let loads_release = step.kind == StepKind::Enable;
     let has_next_step = cursor + 1 < operation.steps.len();
     if has_next_step && (loads_release || operation.policy.bake_ms > 0) {

@@ -33,7 +33,7 @@ use super::{
     step_nodes,
 };
 
-/// Starts an operation. `reloaded_with` are the other plugins that change in the same reload.
+/// Starts an operation. `reloaded_with` are the plugins that change in the same reload.
 pub(super) fn start(
     state: &mut ClusterState,
     at: LogStamp,

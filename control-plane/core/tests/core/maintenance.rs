@@ -2,7 +2,9 @@
 //! decommissioning, readmission of agents, and nodes that gain or lose their Admin API.
 //!
 //! An *entity* is a configuration of the plugin in Kong. A *grant* identifies the decision that
-//! lets a node act, and `boot` numbers the starts of its agent.
+//! lets a node act, and `boot` numbers the starts of its agent. A `nonce` identifies one
+//! installation of the agent. A *generation* numbers the desired states (*specs*) that an agent
+//! follows; like a grant, it is an index in the cluster's log.
 //!
 //! A *held* node or group must not be changed. A decommissioned node is *leaving* until its agent
 //! reports that kctl's plugins are gone, and then the leader *forgets* it. A person can instead
@@ -49,6 +51,50 @@ fn register_restart(world: &mut World, n: usize) {
     let mut record = world.state.nodes[&node(n)].clone();
     record.boot += 1;
     world.try_propose(registration(&node(n), record)).unwrap();
+}
+
+/// The leader's decision to forget the leaving node `n`. It names the agent's present start and
+/// grant, and is valid only while both stay the same.
+fn decide_to_forget(world: &World, n: usize) -> NodeChange {
+    let record = &world.state.nodes[&node(n)];
+    NodeChange::Forget {
+        proof: "nothing of kctl's is left there".into(),
+        answer: Some((record.boot, record.leaving_grant().unwrap())),
+    }
+}
+
+/// The command that records `nodes` as verified in the current step. If `sum_of_boots` is given,
+/// the command is valid only while the start numbers of their agents add up to it.
+fn settle_as_verified(world: &World, nodes: &[NodeId], sum_of_boots: Option<u64>) -> Command {
+    Command::Settle {
+        operation: world.current.clone(),
+        step: world.operation().cursor,
+        verdicts: nodes
+            .iter()
+            .map(|id| (id.clone(), Verdict::Verified))
+            .collect(),
+        starts: sum_of_boots,
+    }
+}
+
+/// The command that passes the barrier after `step`. It claims that a scan of Kong under
+/// `scan_grant` has found no entity.
+fn pass_barrier(world: &World, step: usize, scan_grant: Grant) -> Command {
+    Command::AdvanceCursor {
+        operation: world.current.clone(),
+        from: step,
+        summary: String::new(),
+        scanned: Some(scan_grant),
+        checked: None,
+    }
+}
+
+fn nodes_of_step(world: &World, step: usize) -> Vec<NodeId> {
+    world.operation().steps[step]
+        .nodes
+        .keys()
+        .cloned()
+        .collect()
 }
 
 fn is_fully_dispatched(step: &Step) -> bool {
@@ -268,38 +314,26 @@ fn an_outdated_proof_does_not_forget_a_leaving_node() {
     let mut world = world_with_plugin(4);
     decommission(&mut world, 3);
 
-    // A proof names the agent's start and the grant that it reported under.
-    let answer = |world: &World| {
-        let record = &world.state.nodes[&node(3)];
-        (record.boot, record.leaving_grant().unwrap())
-    };
-    let forget_with = |answer| NodeChange::Forget {
-        proof: "nothing of kctl's is left there".into(),
-        answer: Some(answer),
-    };
-
-    let first = answer(&world);
+    let before_restart = decide_to_forget(&world, 3);
     register_restart(&mut world, 3);
     assert_eq!(
-        world.change_node(&node(3), forget_with(first)).unwrap_err(),
+        world.change_node(&node(3), before_restart).unwrap_err(),
         "SUPERSEDED",
         "the agent has started again"
     );
 
-    let second = answer(&world);
+    let before_new_grant = decide_to_forget(&world, 3);
     world.change_node(&node(3), NodeChange::Reconcile).unwrap();
     assert_eq!(
-        world
-            .change_node(&node(3), forget_with(second))
-            .unwrap_err(),
+        world.change_node(&node(3), before_new_grant).unwrap_err(),
         "SUPERSEDED",
         "the node has a new grant"
     );
 
-    let third = answer(&world);
-    world.change_node(&node(3), forget_with(third)).unwrap();
+    let up_to_date = decide_to_forget(&world, 3);
+    world.change_node(&node(3), up_to_date).unwrap();
     assert_eq!(
-        world.change_node(&node(3), forget_with(third)).unwrap_err(),
+        world.change_node(&node(3), up_to_date).unwrap_err(),
         "SUPERSEDED",
         "the node is already forgotten"
     );
@@ -570,54 +604,34 @@ fn a_barrier_is_rejected_if_it_came_to_need_a_scan_after_the_decision() {
             .is_some_and(|step| step.kind == StepKind::Disable && is_fully_dispatched(step))
     });
 
-    // Settle the first wave by hand, so that the leader does not pass its barrier.
-    let operation = world.current.clone();
-    let from = world.operation().cursor;
-    let next: Vec<_> = world.operation().steps[from + 1]
-        .nodes
-        .keys()
-        .cloned()
-        .collect();
+    let first_wave = world.operation().cursor;
+    let next_nodes = nodes_of_step(&world, first_wave + 1);
     assert!(
-        next.iter()
+        next_nodes
+            .iter()
             .all(|n| world.state.nodes[n].facts.has_admin_api),
-        "{next:?}"
+        "{next_nodes:?}"
     );
-    let verdicts = world.operation().steps[from]
-        .nodes
-        .keys()
-        .map(|n| (n.clone(), Verdict::Verified))
-        .collect();
-    let settle = Command::Settle {
-        operation: operation.clone(),
-        step: from,
-        verdicts,
-        starts: None,
-    };
+
+    // Settle the first wave by hand, so that the leader does not pass its barrier.
+    let settle = settle_as_verified(&world, &nodes_of_step(&world, first_wave), None);
     world.try_propose(settle).unwrap();
 
     // Kong must be scanned for entities after the last wave with an Admin API. The next wave still
     // has such nodes, so the leader decides to advance without a scan. But those nodes disappear
     // before its command is applied, which makes this wave the last one.
     let no_scan = Grant::default();
-    let advance = |scanned| Command::AdvanceCursor {
-        operation: operation.clone(),
-        from,
-        summary: String::new(),
-        scanned: Some(scanned),
-        checked: None,
-    };
-    next.iter()
-        .for_each(|node| world.destroy_node(node).unwrap());
-    assert_eq!(
-        world.try_propose(advance(no_scan)).unwrap_err(),
-        "SUPERSEDED"
-    );
+    let without_scan = pass_barrier(&world, first_wave, no_scan);
+    for id in &next_nodes {
+        world.destroy_node(id).unwrap();
+    }
+    assert_eq!(world.try_propose(without_scan).unwrap_err(), "SUPERSEDED");
 
     // It passes with a current scan by the applier, the node that works on entities.
-    let applier = world.operation().applier.as_ref().unwrap().grant;
-    world.try_propose(advance(applier)).unwrap();
-    assert_eq!(world.operation().cursor, from + 1);
+    let applier_grant = world.operation().applier.as_ref().unwrap().grant;
+    let with_scan = pass_barrier(&world, first_wave, applier_grant);
+    world.try_propose(with_scan).unwrap();
+    assert_eq!(world.operation().cursor, first_wave + 1);
 }
 
 #[test]
@@ -630,19 +644,13 @@ fn a_report_from_before_the_agents_restart_settles_nothing() {
             .current_step()
             .is_some_and(is_fully_dispatched)
     });
-    let settle = |world: &World, starts| Command::Settle {
-        operation: world.current.clone(),
-        step: world.operation().cursor,
-        verdicts: [(node(0), Verdict::Verified), (node(1), Verdict::Verified)].into(),
-        starts: Some(starts),
-    };
-    // The command carries the sum of the agents' start numbers, so any restart invalidates it.
-    let starts = world.state.nodes[&node(0)].boot + world.state.nodes[&node(1)].boot;
+    let nodes = [node(0), node(1)];
+    let sum_of_boots = world.state.nodes[&node(0)].boot + world.state.nodes[&node(1)].boot;
     register_restart(&mut world, 0);
 
-    let decided_before = settle(&world, starts);
+    let decided_before = settle_as_verified(&world, &nodes, Some(sum_of_boots));
     assert_eq!(world.try_propose(decided_before).unwrap_err(), "SUPERSEDED");
-    let decided_since = settle(&world, starts + 1);
+    let decided_since = settle_as_verified(&world, &nodes, Some(sum_of_boots + 1));
     world.try_propose(decided_since).unwrap();
 }
 
@@ -652,6 +660,8 @@ fn an_agent_with_an_older_generation_than_it_reported_needs_approval() {
     let record = world.state.nodes[&node(0)].clone();
     let reported_generation = world.state.generation;
     let is_connected = false;
+    // The same installation connects after a restart, and says which generation it follows. An
+    // older one than it has reported means that its state was restored from an old copy.
     let reject_reason = |world: &World, generation| {
         find_reject_reason(
             &world.state,
@@ -669,6 +679,7 @@ fn an_agent_with_an_older_generation_than_it_reported_needs_approval() {
         Some(RejectReason::RolledBack)
     );
 
+    // A person approves the installation as it is.
     let change = NodeChange::Readmit {
         nonce: record.nonce.clone(),
         boot: record.boot,
@@ -775,12 +786,15 @@ fn an_agent_with_a_restored_old_state_is_detected() {
 
     // The agent must follow at least the spec that it was verified with.
     let (id, grant) = first_verified_node(&world).unwrap();
-    assert!(!has_outdated_state(&world.state, &id, grant.index));
-    assert!(has_outdated_state(&world.state, &id, grant.index - 1));
+    let verified_generation = grant.index;
+    let older_generation = verified_generation - 1;
+    assert!(!has_outdated_state(&world.state, &id, verified_generation));
+    assert!(has_outdated_state(&world.state, &id, older_generation));
 
     readmit(&mut world, &id);
+    let oldest_generation = 0;
     assert!(
-        !has_outdated_state(&world.state, &id, 0),
+        !has_outdated_state(&world.state, &id, oldest_generation),
         "after the approval it is accepted"
     );
     world.finish();
@@ -790,6 +804,9 @@ fn an_agent_with_a_restored_old_state_is_detected() {
 #[test]
 fn an_outdated_approval_is_rejected() {
     let mut world = world_with_plugin(4);
+
+    // A person approves another installation. `since` says when the one that it replaces was
+    // accepted. Applying the approval changes the node's `since`, so it is valid only once.
     let Node { boot, since, .. } = world.state.nodes[&node(0)];
     let approval = NodeChange::Readmit {
         nonce: "another".into(),

@@ -162,8 +162,8 @@ impl AgentStream {
     /// Rejects an agent that is not the registered one of its node, and records the rejection for
     /// `kctl node approve`.
     ///
-    /// Returns `None` for the registered agent. A new ephemeral node passes too: for it, this
-    /// returns the command that records its arrival.
+    /// Returns `None` for the registered agent, and for a new permanent node. A new ephemeral node
+    /// passes too: for it, this returns the command that records its arrival.
     fn check_installation(
         &self,
         node: &NodeId,

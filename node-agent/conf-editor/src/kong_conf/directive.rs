@@ -89,7 +89,7 @@ impl KongConf {
             Lists::Custom => vec!["bundled".into()],
             Lists::Plugins | Lists::PluginsAndCustom => Vec::new(),
         };
-        for key in self.style.lists.keys() {
+        for key in self.style.lists.all_keys() {
             names.extend(names_in(self, key)?);
         }
         Ok(names)
@@ -122,41 +122,46 @@ pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Fai
         .filter(|name| !listed.contains(*name))
         .collect();
 
-    // Refuse if the change is about a name that Kong misreads, such as one in quotation marks.
-    let is_in_change = |name: &String| change.add.contains(name) || change.remove.contains(name);
-    let mut misread = conf
-        .style
-        .lists
-        .keys()
-        .iter()
-        .filter_map(|key| conf.find_misreading(key));
-    if let Some(list) = misread.find(|list| list.names.iter().any(is_in_change)) {
-        return Err(list.error());
-    }
+    ensure_no_changed_name_is_misread(conf, change)?;
 
     let mut edited = conf.clone();
-    for key in conf.style.lists.keys() {
-        let takes_new_names = *key == conf.style.lists.key();
+    for key in conf.style.lists.all_keys() {
+        let takes_new_names = *key == conf.style.lists.key_for_new_names();
         let add = if takes_new_names {
             &add
         } else {
             &BTreeSet::new()
         };
-        edited = edited.reparse(edit_key(&edited, key, add, &change.remove)?)?;
+        edited = edited.reparse(edit_list(&edited, key, add, &change.remove)?)?;
     }
     Ok(edited)
 }
 
+/// Refuses a change about a name that Kong misreads, such as one in quotation marks.
+///
+/// [`edit_list`] only refuses to rewrite a misread line. That is not enough: asked to remove `a`
+/// from the list `"a"`, it would find no such name and succeed without an edit.
+fn ensure_no_changed_name_is_misread(conf: &KongConf, change: &ConfChange) -> Result<(), Failure> {
+    let is_in_change = |name: &String| change.add.contains(name) || change.remove.contains(name);
+    for key in conf.style.lists.all_keys() {
+        if let Some(list) = conf.find_misreading(key)
+            && list.names.iter().any(is_in_change)
+        {
+            return Err(list.error());
+        }
+    }
+    Ok(())
+}
+
 /// The text of the file after an edit of the list `key`.
-pub(super) fn edit_key(
+pub(super) fn edit_list(
     conf: &KongConf,
     key: &'static str,
     add: &BTreeSet<&str>,
     remove: &BTreeSet<String>,
 ) -> Result<Vec<u8>, Failure> {
-    let added = add.iter().copied().collect::<Vec<_>>().join(",");
     let Some(entry) = conf.entry(key) else {
-        return add_missing_line(conf, key, &added, remove);
+        return add_missing_line(conf, key, &join_names(add), remove);
     };
 
     let tokens = tokenize(conf, entry);
@@ -167,31 +172,65 @@ pub(super) fn edit_key(
     if add.is_empty() && kept_indexes.len() == tokens.len() {
         return Ok(conf.text.clone());
     }
+    ensure_editable(conf, key, &tokens, &kept_indexes, add)?;
+
+    // kctl marks the lines that it adds, and deletes them once they are no longer needed.
+    if add.is_empty() && keeps_only_default(key, &tokens, &kept_indexes) && conf.is_marked(entry) {
+        return Ok(conf.without_line(entry));
+    }
+    Ok(rewrite_value(conf, key, entry, &tokens, &kept_indexes, add))
+}
+
+fn join_names(names: &BTreeSet<&str>) -> String {
+    names.iter().copied().collect::<Vec<_>>().join(",")
+}
+
+/// Refuses an edit that breaks a rule of `plugins`, and any edit of a line that Kong misreads.
+fn ensure_editable(
+    conf: &KongConf,
+    key: &'static str,
+    tokens: &[Token],
+    kept_indexes: &[usize],
+    add: &BTreeSet<&str>,
+) -> Result<(), Failure> {
     if key == PLUGINS {
-        check_plugins_edit(&tokens, &kept_indexes, add)?;
+        check_plugins_edit(tokens, kept_indexes, add)?;
     }
     if let Some(list) = conf.find_misreading(key) {
         return Err(list.error());
     }
+    Ok(())
+}
 
-    // Delete a line that kctl has added, once it says no more than Kong's default.
-    let is_default = kept_indexes
-        .iter()
-        .all(|i| key == PLUGINS && tokens[*i].name == "bundled");
-    if add.is_empty() && is_default && conf.is_marked(entry) {
-        return Ok(conf.without_line(entry));
+/// Whether no name stays beyond those that Kong assumes without the line.
+fn keeps_only_default(key: &str, tokens: &[Token], kept_indexes: &[usize]) -> bool {
+    if key == PLUGINS {
+        kept_indexes.iter().all(|i| tokens[*i].name == "bundled")
+    } else {
+        kept_indexes.is_empty()
     }
+}
 
+/// The text of the file, with the removed names cut out of `entry` and those of `add` appended.
+fn rewrite_value(
+    conf: &KongConf,
+    key: &str,
+    entry: &Entry,
+    tokens: &[Token],
+    kept_indexes: &[usize],
+    add: &BTreeSet<&str>,
+) -> Vec<u8> {
     let cuts = if kept_indexes.is_empty() && key != PLUGINS {
         // No name stays, so delete everything after the `=`, including the blanks.
         vec![after_equals_sign(conf, entry)]
     } else {
-        ranges_of_removed(&tokens, &kept_indexes)
+        ranges_of_removed(tokens, kept_indexes)
     };
     let mut splices = conf.deletions(entry, cuts);
 
     if !add.is_empty() {
-        let separator = separator_before_new_names(key, &tokens, &kept_indexes);
+        let added = join_names(add);
+        let separator = separator_before_new_names(key, tokens, kept_indexes);
         // Map the value's last byte (`raw` is its range) from the joined line to the file.
         let after_last_byte = entry.line.file_position(entry.raw.end - 1) + 1;
         splices.push((
@@ -199,7 +238,7 @@ pub(super) fn edit_key(
             format!("{separator}{added}").into_bytes(),
         ));
     }
-    Ok(conf.spliced(splices))
+    conf.spliced(splices)
 }
 
 /// The text between the remaining value and the names that are appended to it.

@@ -41,7 +41,7 @@ impl KongConf {
     pub fn misread_list(&self) -> Option<MisreadList> {
         self.style
             .lists
-            .keys()
+            .all_keys()
             .iter()
             .find_map(|key| self.find_misreading(key))
     }

@@ -161,7 +161,7 @@ pub(super) fn edit(
     directive::names_in(&conf, NAMES)?;
     let added = new_list.difference(&old_list).map(String::as_str).collect();
     let removed = &old_list - &new_list;
-    let mut edited = conf.reparse(directive::edit_key(&conf, NAMES, &added, &removed)?)?;
+    let mut edited = conf.reparse(directive::edit_list(&conf, NAMES, &added, &removed)?)?;
 
     // Delete all lines of kctl's servers, and those that no server needs any more.
     let mut obsolete_keys = BTreeSet::new();

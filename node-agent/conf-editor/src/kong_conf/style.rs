@@ -33,14 +33,15 @@ pub enum Lists {
 
 impl Lists {
     /// The key that a new name goes to.
-    pub fn key(self) -> &'static str {
+    pub fn key_for_new_names(self) -> &'static str {
         match self {
             Self::Plugins | Self::PluginsAndCustom => PLUGINS,
             Self::Custom => CUSTOM,
         }
     }
 
-    pub(super) fn keys(self) -> &'static [&'static str] {
+    /// Every key from which Kong reads names of plugins.
+    pub(super) fn all_keys(self) -> &'static [&'static str] {
         match self {
             Self::Plugins => &[PLUGINS],
             Self::PluginsAndCustom => &[PLUGINS, CUSTOM],

@@ -7,9 +7,9 @@
 //!    again.
 //! 4. Parse the declarative configuration.
 //!
-//! A *prefix* is Kong's working directory, and a *scratch* prefix is a temporary one. `kong
-//! prepare` writes all settings to `.kong_env` in it: the *prepared* configuration. A *dialect*
-//! describes what one version of Kong supports.
+//! A *prefix* is the directory of Kong's runtime files, and a *scratch* prefix is a temporary one.
+//! `kong prepare` writes all settings to `.kong_env` in it: the *prepared* configuration. A
+//! *dialect* describes what one version of Kong supports.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -475,7 +475,7 @@ pub async fn boot_scratch_kong(
         new_declarative_text: None,
         save_schemas: None,
         existing_configs: &[],
-        must_start: false,
+        always_boot: false,
     };
     trial.test_conf(text).await
 }

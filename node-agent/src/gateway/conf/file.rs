@@ -115,7 +115,8 @@ impl ConfFile {
             || TYPICAL_KEYS.iter().any(|key| self.conf.get(key).is_some())
     }
 
-    pub fn place(&self) -> Option<&Place> {
+    /// Where the path led after following links. `None` if the file was not read from the disk.
+    pub fn resolved_place(&self) -> Option<&Place> {
         self.origin.as_ref().map(|(place, _)| place)
     }
 
@@ -272,7 +273,7 @@ impl ConfFile {
 
     /// Checks that the file may be replaced, or creates the directory for a new one.
     fn place_to_write(&self) -> Result<Place, Failure> {
-        let Some(place) = self.place() else {
+        let Some(place) = self.resolved_place() else {
             tracing::info!(
                 path = %self.target.display(),
                 "created, because this node had no kong.conf"

@@ -35,7 +35,7 @@ impl KnownTargets {
     ///
     /// # Errors
     /// If it has led elsewhere before, as [`Place::check_writable`].
-    pub fn accept(&self, path: &Path, place: &Place) -> io::Result<()> {
+    pub fn check_and_record(&self, path: &Path, place: &Place) -> io::Result<()> {
         let target = place.real_path();
         let mut targets = self.targets.lock();
         match targets.get(path) {

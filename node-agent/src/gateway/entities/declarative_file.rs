@@ -54,7 +54,7 @@ impl DeclarativeFile {
         let target = Place::resolve(&path).map_err(|e| invalid(path.display(), e))?;
         // If the path has led to another file before, its new target gets an extra check.
         known_targets
-            .accept(&path, &target)
+            .check_and_record(&path, &target)
             .map_err(|e| invalid(path.display(), e))?;
         let opened = target.open().map_err(|e| unreadable(&path, e))?;
         let metadata = opened.metadata().map_err(|e| unreadable(&path, e))?;

@@ -183,7 +183,7 @@ impl Kong {
             Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
             Err(failure) => return Err(failure),
         };
-        *self.start_obstacle.lock() = obstacle;
+        *self.notices.start_obstacle.lock() = obstacle;
         Ok(())
     }
 }

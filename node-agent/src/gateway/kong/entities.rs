@@ -92,7 +92,7 @@ impl Entities for Kong {
 
     /// Writes the baselines to disk, so that a restarted agent still has them.
     async fn record_data_planes(&self) -> Result<(), Failure> {
-        let _recording_guard = self.detach_watches.recording.lock().await;
+        let _recording_guard = self.entity_state.detach_watches.recording.lock().await;
         let planes = self.data_planes().await?;
         let baselines = self.read_plane_baselines();
         if planes.iter().all(|plane| baselines.is_up_to_date(plane)) {

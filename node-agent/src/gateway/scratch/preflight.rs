@@ -11,16 +11,11 @@
 //! - The *boot check* (`boot.rs`) starts a Kong for a moment. It is reliable, but needs memory and,
 //!   with Kong Enterprise, a licence.
 //!
-//! This file decides which of them run, and combines their results:
-//!
-//! | Parse check | Boot check | Result |
-//! |---|---|---|
-//! | passed | not required | The list passes |
-//! | rejected the declarative file | any | The list fails |
-//! | any other | ran | The boot check decides |
-//! | any other | lacks memory or a licence | The parse check decides, and the result says so |
+//! This file has the inputs and the entry points. `decision.rs` decides which checks run, and
+//! combines their results.
 
 mod boot;
+mod decision;
 mod existing_configs;
 mod parse;
 mod settings;
@@ -33,13 +28,10 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, PreflightCheck};
 
 pub use self::existing_configs::{ExistingConfigs, HiddenFields};
-use self::parse::ParseOutcome;
 use self::settings::Settings;
-use super::memory;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::entities::schemas::SchemaStore;
 use crate::gateway::installation::cli::Cli;
-use crate::gateway::logs::kong_messages;
 use crate::gateway::{Preflight, WantedPlugins};
 
 const MIB: u64 = 1 << 20;
@@ -100,9 +92,12 @@ pub struct PreflightRunner<'a> {
     pub prefix: &'a Path,
     /// The node's settings that are not in kong.conf, as `KONG_*` variables.
     pub environment: &'a Environment,
+    /// How strict the test is. [`Preflight::Boot`] requires the boot check, and also that every
+    /// plugin's `init_worker` succeeds in it.
     pub mode: Preflight,
-    /// Requires the boot check even in the mode [`Preflight::Parse`].
-    pub must_start: bool,
+    /// Requires the boot check without making the test stricter: the mode [`Preflight::Parse`]
+    /// still tolerates a failing `init_worker`.
+    pub always_boot: bool,
     /// The time limit for each of Kong's commands, and for its first answer.
     pub timeout: Duration,
     /// Bytes that must be free to start a Kong.
@@ -118,16 +113,6 @@ pub struct PreflightRunner<'a> {
     pub save_schemas: Option<(&'a SchemaStore, &'a WantedPlugins)>,
     /// Configurations of the plugins that are being upgraded, to check against their new schemas.
     pub existing_configs: &'a [ExistingConfigs],
-}
-
-/// The order in which the two checks run.
-enum CheckOrder {
-    /// The boot check follows if it is required, or if the parse check fails.
-    ParseFirst,
-    /// The boot check is required anyway. The parse check only follows a failed start.
-    BootFirst,
-    /// Both are required, and there is memory for both.
-    Concurrent,
 }
 
 impl PreflightRunner<'_> {
@@ -183,130 +168,7 @@ impl PreflightRunner<'_> {
             return Ok(Checked::BOOTED);
         }
 
-        match self.choose_order(&settings) {
-            CheckOrder::ParseFirst => self.parse_first(&settings).await,
-            CheckOrder::BootFirst => self.boot_first(&settings).await,
-            CheckOrder::Concurrent => self.parse_and_boot(&settings).await,
-        }
-    }
-
-    fn is_boot_required(&self, settings: &Settings) -> bool {
-        // Only a started Kong loads the plugins in the stream subsystem too.
-        self.mode == Preflight::Boot || self.must_start || settings.has_stream_listener
-    }
-
-    fn choose_order(&self, settings: &Settings) -> CheckOrder {
-        if !self.is_boot_required(settings) {
-            return CheckOrder::ParseFirst;
-        }
-
-        let available = memory::available();
-        let is_parse_required = self.declarative_file.is_some();
-        let has_memory_for_one = available > self.required_memory;
-        let has_memory_for_both = available / 2 > self.required_memory;
-        if !is_parse_required && has_memory_for_one {
-            CheckOrder::BootFirst
-        } else if is_parse_required && has_memory_for_both {
-            CheckOrder::Concurrent
-        } else {
-            CheckOrder::ParseFirst
-        }
-    }
-
-    async fn parse_first(&self, settings: &Settings) -> Result<Checked, Failure> {
-        let parsed = self.parse(&settings.for_parse()).await?;
-        if self.check_declarative_file(&parsed)? == DeclarativeCheck::NeedsLicence {
-            return self
-                .decide_without_boot(settings, parsed, missing_licence())
-                .await;
-        }
-        if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
-            return Ok(Checked::PARSED);
-        }
-        if memory::available() <= self.required_memory {
-            return self
-                .decide_without_boot(settings, parsed, self.lack_of_memory())
-                .await;
-        }
-
-        let boot_result = self.boot(settings).await;
-        self.decide(settings, parsed, boot_result).await
-    }
-
-    async fn boot_first(&self, settings: &Settings) -> Result<Checked, Failure> {
-        let Err(failure) = self.boot(settings).await else {
-            return Ok(Checked::BOOTED);
-        };
-        if self.mode == Preflight::Boot && !is_missing_licence(&failure) {
-            // No result of the parse check could change this verdict.
-            return Err(settings.add_environment_hint(failure));
-        }
-
-        let parsed = self.parse(&settings.for_parse()).await?;
-        self.decide(settings, parsed, Err(failure)).await
-    }
-
-    async fn parse_and_boot(&self, settings: &Settings) -> Result<Checked, Failure> {
-        let parse_config = settings.for_parse();
-        let (parsed, boot_result) = tokio::join!(self.parse(&parse_config), self.boot(settings));
-        let parsed = parsed?;
-
-        if self.check_declarative_file(&parsed)? == DeclarativeCheck::NeedsLicence {
-            return self
-                .decide_without_boot(settings, parsed, missing_licence())
-                .await;
-        }
-        self.decide(settings, parsed, boot_result).await
-    }
-
-    /// Fails if the parse check rejected the node's declarative file, unless it only lacked a
-    /// licence. The boot check cannot overrule this, because its Kong starts without the file.
-    fn check_declarative_file(&self, parsed: &ParseOutcome) -> Result<DeclarativeCheck, Failure> {
-        if let Some(file) = self.declarative_file
-            && let ParseOutcome::ConfigsRejected(reason) = parsed
-        {
-            if kong_messages::is_about_licence(reason) {
-                return Ok(DeclarativeCheck::NeedsLicence);
-            }
-            let message = format!("Kong rejects {}: {reason}", file.display());
-            return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
-        }
-        Ok(DeclarativeCheck::NotRejected)
-    }
-
-    /// Combines the results of both checks.
-    async fn decide(
-        &self,
-        settings: &Settings,
-        parsed: ParseOutcome,
-        boot_result: Result<(), Failure>,
-    ) -> Result<Checked, Failure> {
-        match boot_result {
-            Ok(()) => Ok(Checked::BOOTED),
-            Err(failure) if self.is_tolerated(&failure, &parsed) => Ok(Checked::PARSED),
-            Err(failure) if is_missing_licence(&failure) => {
-                self.decide_without_boot(settings, parsed, missing_licence())
-                    .await
-            }
-            Err(failure) => Err(settings.add_environment_hint(failure)),
-        }
-    }
-
-    /// Users choose the mode `parse` for plugins whose `init_worker` needs the real node. In that
-    /// mode, it is enough that the parse check loaded the plugins and that Kong started.
-    fn is_tolerated(&self, boot_failure: &Failure, parsed: &ParseOutcome) -> bool {
-        boot_failure.code == Code::INIT_WORKER_FAILED
-            && self.mode == Preflight::Parse
-            && !matches!(parsed, ParseOutcome::PluginsRejected(_))
-    }
-
-    fn lack_of_memory(&self) -> Failure {
-        let message = format!(
-            "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers \
-             of a reload",
-            self.required_memory / MIB
-        );
-        Failure::new(Code::NO_PREFLIGHT, message)
+        self.run_checks(&settings).await
     }
 
     /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
@@ -316,25 +178,4 @@ impl PreflightRunner<'_> {
             ..self.cli.clone()
         }
     }
-}
-
-/// What the parse check says about the declarative file, short of rejecting it.
-#[derive(PartialEq, Eq)]
-enum DeclarativeCheck {
-    /// Kong Enterprise cannot judge the file without a licence.
-    NeedsLicence,
-    /// Also the result for a node without such a file.
-    NotRejected,
-}
-
-fn missing_licence() -> Failure {
-    Failure::new(
-        Code::SCRATCH_UNLICENSED,
-        "a scratch Kong lacks the licence of Kong Enterprise",
-    )
-}
-
-fn is_missing_licence(failure: &Failure) -> bool {
-    // `CONFIG_BREAKS` is about a plugin's configuration, even if its text mentions a licence.
-    failure.code != Code::CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message)
 }

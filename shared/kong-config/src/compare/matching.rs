@@ -29,8 +29,9 @@ const WHOLE_ENTRY: &str = "";
 /// The entries without problems, one for each scope.
 pub(super) struct ResolvedEntries<'a> {
     all: Vec<ResolvedEntry<'a>>,
-    /// The plugins that have a rejected entry. None of their entities is deleted as unwanted,
-    /// because the rejected entry may have been meant to describe it.
+    /// The plugins with an entry that was rejected as invalid or for repeating an id. None of their
+    /// entities is deleted as unwanted, because the rejected entry may have been meant to describe
+    /// it.
     unresolved_plugins: HashSet<&'a str>,
 }
 

@@ -143,7 +143,8 @@ pub(super) struct Parent<'a> {
 }
 
 impl<'a> Parent<'a> {
-    /// Returns `None` if entities of this kind have no plugins, or this one has no name or id.
+    /// Returns `None` if entities of this kind have no plugins, or this one has no name, id or
+    /// custom id.
     fn new(kind: &str, entity: &'a Node) -> Option<Self> {
         let scope_kind = known::parent_kind(kind)?;
         let text_of = |key: &str| {

@@ -10,8 +10,9 @@
 //! the operation, and stores that at the end.
 //!
 //! A *staying* node is registered and is not leaving the cluster. `cluster.generation` stands for
-//! the log index, so each accepted command raises it. A [`Mask`] is a bit set of nodes, and a
-//! [`Mutant`] is a bug that a test plants. `guard` rejects the command unless its condition holds.
+//! the log index; each command in this file raises it when accepted. A [`Mask`] is a bit set of
+//! nodes, and a [`Mutant`] is a bug that a test plants. `guard` rejects the command unless its
+//! condition holds.
 
 use super::progress::operation_at_step;
 use super::{ApplyResult, Rejected, guard};

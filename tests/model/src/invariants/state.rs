@@ -10,7 +10,7 @@
 //! configuration of the plugin in Kong, and a removal has *detached* once it has deleted them all.
 //!
 //! Sets of nodes are bit masks: `staying` has the registered nodes that are not leaving, `admins`
-//! those with an Admin API, and `setup.members` those that were there from the start.
+//! those with an Admin API, and `setup.initial_nodes` those that were there from the start.
 
 use super::{History, Invariant, has_detached_once, latest_operation};
 use crate::agent::Effect;
@@ -89,7 +89,7 @@ fn may_unlist(
         return true;
     }
     // Any other node must wait for those, but not for one that joined during the removal.
-    let original_admins = setup.admins & setup.members & cluster.staying();
+    let original_admins = setup.admins & setup.initial_nodes & cluster.staying();
     nodes(original_admins).all(|admin| !world.machines[admin].kong.loaded)
 }
 

@@ -5,7 +5,8 @@
 //! that fails is shrunk, and printed in a form that can be run again.
 //!
 //! In a script's text, the first five words are the setup: datastore, mode of kctl, language of the
-//! plugin, number of routes, and kind of traffic. Each further word is a command.
+//! plugin, number of routes, and kind of traffic. An optional sixth word is the layout of users on
+//! the node. Each further word is a command.
 //!
 //! To add a command, give it a word in [`script`], its rules in [`model`], and its command line in
 //! [`user`].

@@ -86,7 +86,7 @@ impl Kong {
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
         let bundled_only = PreflightRunner {
-            must_start: true,
+            always_boot: true,
             ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
         bundled_only

@@ -103,7 +103,7 @@ impl Kong {
 
     /// Replaces what the node reports about the changed plugins.
     pub(super) fn report_dropped(&self, intent: &Intent, reports: Vec<DroppedValues>) {
-        let mut reported = self.dropped_values.lock();
+        let mut reported = self.notices.dropped_values.lock();
         reported.retain(|values| {
             intent
                 .operations

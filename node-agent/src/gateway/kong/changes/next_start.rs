@@ -63,7 +63,7 @@ impl Kong {
         let whole_list = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             new_declarative_text: new_text.as_deref(),
-            must_start: true,
+            always_boot: true,
             ..whole_list
         };
         let failure = match whole_list.test_conf(&edited).await {
@@ -92,7 +92,7 @@ impl Kong {
         // Test the plugin beside only Kong's own.
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
         let plugin_alone = PreflightRunner {
-            must_start: true,
+            always_boot: true,
             ..self.preflight_runner(&cli, &environment, &directory, mode)
         };
         let check = self.record_skipped_checks(plugin_alone.test_conf(&edited).await?);

@@ -119,7 +119,7 @@ impl Kong {
             "{reason}, so the configurations of {} were not checked",
             names.join(", ")
         );
-        *self.skipped_checks.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        *self.notices.skipped_checks.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
         Ok(check)
     }
 
@@ -282,7 +282,7 @@ impl Kong {
     /// Returns the check that did run.
     pub(super) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
         let check = checked.check;
-        *self.skipped_checks.lock() = checked.into_warning();
+        *self.notices.skipped_checks.lock() = checked.into_warning();
         check
     }
 
@@ -330,7 +330,7 @@ impl Kong {
             prefix: self.prefix(),
             environment,
             mode: mode.max(self.config.preflight),
-            must_start: false,
+            always_boot: false,
             timeout: self.limits.command,
             required_memory: self.limits.scratch_memory,
             dialect: self.dialect(),

@@ -61,7 +61,7 @@ impl Kong {
     pub(crate) fn cached_declared_names(&self, prepared: &KongEnv) -> Option<Names> {
         let metadata = fs::metadata(self.declarative_file_path(prepared)?).ok();
         let stamp = metadata.and_then(|metadata| Some((metadata.modified().ok()?, metadata.len())));
-        let mut cache = self.declared_names_cache.lock();
+        let mut cache = self.entity_state.declared_names_cache.lock();
         if let Some(cached) = &*cache
             && Some(cached.stamp) == stamp
         {

@@ -91,7 +91,7 @@ impl Kong {
                 // Remember where the path's symbolic links lead, so that a later edit notices if
                 // they were redirected. A redirection is harmless here: the file is only read, with
                 // the rights of Kong's user.
-                let _recorded = self.targets.accept(&file, &place);
+                let _recorded = self.targets.check_and_record(&file, &place);
             }
             return DeclarativePlugins::read(&file, &self.identity().rights).map(Some);
         }
@@ -188,13 +188,13 @@ impl Kong {
                 return waiting_error(&format!("of {plugin} that was just written"));
             }
             self.record_data_planes().await?;
-            self.detach_watches.record_in_use(plugin);
+            self.entity_state.detach_watches.record_in_use(plugin);
             return Ok(Vec::new());
         }
 
         // The entities are gone. Give connected data planes time for the push before any of them
         // counts as late.
-        let unused_for = self.detach_watches.record_unused(plugin);
+        let unused_for = self.entity_state.detach_watches.record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
             return waiting_error(&format!("without {plugin}"));
         }

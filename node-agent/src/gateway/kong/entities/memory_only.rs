@@ -130,7 +130,10 @@ impl Kong {
         prepared: &KongEnv,
         dropped: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let cached = self.config_cache.names(self.prefix(), prepared);
+        let cached = self
+            .entity_state
+            .config_cache
+            .names(self.prefix(), prepared);
         let still_used: BTreeSet<String> = cached.intersection(dropped).cloned().collect();
         if still_used.is_empty() {
             return Ok(());
@@ -174,6 +177,7 @@ impl Kong {
     pub(crate) fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
         let is_ready = readiness == Some(&Readiness::Ready);
         let was_ready = self
+            .entity_state
             .posted_cache
             .was_ready
             .fetch_or(is_ready, Ordering::Relaxed);
@@ -209,7 +213,7 @@ impl Kong {
             return None;
         }
         let api = self.admin_api(prepared)?;
-        let mut cache = self.posted_cache.scan.lock().await;
+        let mut cache = self.entity_state.posted_cache.scan.lock().await;
         if let Some(scan) = cache.as_ref()
             && scan.plugins == *plugins
             && scan.at.elapsed() < RESCAN_INTERVAL

@@ -90,7 +90,7 @@ impl Kong {
     pub(super) async fn build_observation(&self) -> KongObservation {
         let mut observation = KongObservation::default();
         let installed_version = self.observe_installation(&mut observation).await;
-        observation.facts.dropped = self.dropped_values.lock().clone();
+        observation.facts.dropped = self.notices.dropped_values.lock().clone();
         observation.facts.architecture = Architecture::native_name().into();
         observation.facts.reloads = self.reloads.load(Ordering::Relaxed);
 
@@ -242,11 +242,11 @@ impl Kong {
         }
         if observation.facts.state != KongState::Down {
             // Kong has started, so the reason why it could not is out of date.
-            *self.start_obstacle.lock() = None;
+            *self.notices.start_obstacle.lock() = None;
             warnings.extend(self.unfinished_migrations());
         }
-        warnings.extend(self.start_obstacle.lock().clone());
-        warnings.extend(self.skipped_checks.lock().clone());
+        warnings.extend(self.notices.start_obstacle.lock().clone());
+        warnings.extend(self.notices.skipped_checks.lock().clone());
     }
 
     /// Describes for users where the `prepared` list of plugins is set. `in_file` is the list that
@@ -283,7 +283,7 @@ impl Kong {
         is_first_change: bool,
         tree: Option<&ProcessTree>,
     ) {
-        self.start_unseen.store(
+        self.notices.start_unseen.store(
             is_first_change && !start_command::is_visible(self.prefix(), tree),
             Ordering::Relaxed,
         );
@@ -303,7 +303,7 @@ impl Kong {
                 "Kong takes settings from variables that the agent cannot see; \
                  if KONG_PLUGINS is one of them",
             )
-        } else if self.start_unseen.load(Ordering::Relaxed) {
+        } else if self.notices.start_unseen.load(Ordering::Relaxed) {
             (
                 Code::START_UNSEEN,
                 "kctl cannot see how Kong is started; if that sets KONG_PLUGINS",

@@ -167,12 +167,12 @@ fn strip_lua_root(word: &str) -> String {
 
 impl Kong {
     /// Compares the running Kong with the one on the disk, and adds the warning of the last test to
-    /// `observation`. `must_infer_version`: Kong runs, but has no API that tells its version.
+    /// `observation`. `may_infer_version`: Kong runs, but has no API that tells its version.
     pub(super) fn observe_upgrade(
         &self,
         tree: Option<&ProcessTree>,
         on_disk: Option<KongVersion>,
-        must_infer_version: bool,
+        may_infer_version: bool,
         observation: &mut KongObservation,
     ) {
         let mut state = self.upgrade.lock();
@@ -194,7 +194,7 @@ impl Kong {
             id: worker,
             version: running,
         });
-        if reported_version.is_none() && must_infer_version {
+        if reported_version.is_none() && may_infer_version {
             observation.facts.version = running.unwrap_or(on_disk).to_string();
         }
 
@@ -353,7 +353,7 @@ impl Kong {
         let directory = self.working_dir();
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
-            must_start: true,
+            always_boot: true,
             ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
         let checked = runner.test_conf(&conf.text).await?;

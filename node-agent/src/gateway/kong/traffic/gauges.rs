@@ -21,8 +21,8 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessId;
 use crate::gateway::{Pace, TrafficSample};
 
-/// Time between two readings outside a change, which only serve to learn the idle level. It is long
-/// because each reading costs Kong a connection to its database.
+/// Time between two readings on an idle node that has an access log. They only serve to learn the
+/// idle level. The time is long because each reading costs Kong a connection to its database.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two requests for `/metrics`. Prometheus usually scrapes as often.
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);

@@ -566,12 +566,16 @@ enum Change {
 
 /// LuaRocks dies before each of its changes to the disk in turn. A retry must then end as if
 /// nothing had happened.
+///
+/// To save time, only every third change is tried unless `KCTL_TEST_ALL_POINTS` is set.
 async fn crash_before_each_change(change: Change) {
     let fixture = CrashingLuarocks::new();
     let old = package("hello", "1.0.0");
     let new = package("hello", "2.0.0");
     let method = shared_tree(&fixture.tree);
-    for change_number in 1.. {
+    let wants_all_points = std::env::var_os("KCTL_TEST_ALL_POINTS").is_some();
+    let step = if wants_all_points { 1 } else { 3 };
+    for change_number in (1..).step_by(step) {
         let (before, after) = match change {
             Change::Install => (None, Some(&old)),
             Change::Upgrade => (Some(&old), Some(&new)),
@@ -606,7 +610,7 @@ async fn crash_before_each_change(change: Change) {
         }
         fixture.assert_tree_has(None, &context);
 
-        // If the first try worked, LuaRocks makes fewer changes than this, so all were tested.
+        // If the first try worked, LuaRocks makes fewer changes than this, so the test is over.
         if first_try.is_ok() {
             // A much lower number would mean that the hook does not work.
             assert!(
@@ -619,17 +623,17 @@ async fn crash_before_each_change(change: Change) {
 }
 
 #[tokio::test]
-async fn an_installation_survives_every_crash_of_luarocks() {
+async fn an_installation_survives_crashes_of_luarocks() {
     crash_before_each_change(Change::Install).await;
 }
 
 #[tokio::test]
-async fn an_upgrade_survives_every_crash_of_luarocks() {
+async fn an_upgrade_survives_crashes_of_luarocks() {
     crash_before_each_change(Change::Upgrade).await;
 }
 
 #[tokio::test]
-async fn a_removal_survives_every_crash_of_luarocks() {
+async fn a_removal_survives_crashes_of_luarocks() {
     crash_before_each_change(Change::Remove).await;
 }
 

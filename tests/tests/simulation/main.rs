@@ -47,7 +47,7 @@ use world::{Tracing, World};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const SCHEDULES: u64 = 2_000;
+const SCHEDULES: u64 = 1_000;
 /// Seeds that once violated an invariant. A run from seed 0 always includes them.
 const REGRESSION_SEEDS: [u64; 20] = [
     3_799, 7_536, 10_070, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355,

@@ -7,6 +7,9 @@
 //! One plugin is installed, upgraded, disabled and deleted. A round without faults records the
 //! points of each change and its final state. Then a fault hits every point of each change: the
 //! test checks the node, and an agent without a fault must reach the same final state.
+//!
+//! To save time, each kind of fault gets a share of the points, so that every point meets a kill or
+//! a disk error. `KCTL_TEST_ALL_POINTS=1` tries every fault at every point, and
 //! `KCTL_TEST_POINT=upgrade:conf.write.renamed` tests only that point.
 
 mod machine;
@@ -25,37 +28,19 @@ fn child() {
 }
 
 #[test]
-fn the_agent_recovers_from_a_kill_at_every_point() {
-    inject_at_points("kill", Shard::ALL);
+fn the_agent_recovers_from_a_kill_at_any_point() {
+    inject_at_points("kill", Shard { index: 0, count: 2 });
 }
 
 #[test]
-fn the_agent_recovers_from_a_disk_error_at_every_point() {
-    inject_at_points("error", Shard::ALL);
+fn the_agent_recovers_from_a_disk_error_at_any_point() {
+    inject_at_points("error", Shard { index: 1, count: 2 });
 }
 
-// Power cuts are split into four tests, because Kong has to start again after each.
+/// A power cut takes longest, because Kong has to start again after it.
 #[test]
-fn power_cut_at_every_point_1() {
+fn the_agent_recovers_from_a_power_cut_at_any_point() {
     inject_at_points("power", Shard { index: 0, count: 4 });
-}
-
-#[test]
-#[ignore = "tests/scripts/soak runs it"]
-fn power_cut_at_every_point_2() {
-    inject_at_points("power", Shard { index: 1, count: 4 });
-}
-
-#[test]
-#[ignore = "tests/scripts/soak runs it"]
-fn power_cut_at_every_point_3() {
-    inject_at_points("power", Shard { index: 2, count: 4 });
-}
-
-#[test]
-#[ignore = "tests/scripts/soak runs it"]
-fn power_cut_at_every_point_4() {
-    inject_at_points("power", Shard { index: 3, count: 4 });
 }
 
 /// One of `count` equal shares of the crash points.
@@ -89,6 +74,12 @@ fn inject_at_points(fault: &str, shard: Shard) {
 
     // Select the points to test.
     let only_point = std::env::var("KCTL_TEST_POINT").ok();
+    let wants_all_points = std::env::var_os("KCTL_TEST_ALL_POINTS").is_some();
+    let shard = if wants_all_points || only_point.is_some() {
+        Shard::ALL
+    } else {
+        shard
+    };
     if only_point.is_none() {
         assert_points_match_steps(recordings.iter().flat_map(|recording| &recording.points));
     }

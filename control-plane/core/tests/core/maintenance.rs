@@ -331,7 +331,7 @@ fn an_outdated_proof_does_not_forget_a_leaving_node() {
     );
 
     let up_to_date = decide_to_forget(&world, 3);
-    world.change_node(&node(3), up_to_date).unwrap();
+    world.change_node(&node(3), up_to_date.clone()).unwrap();
     assert_eq!(
         world.change_node(&node(3), up_to_date).unwrap_err(),
         "SUPERSEDED",

@@ -10,7 +10,7 @@ use crate::lines::{Line, is_secret};
 use crate::{Facts, Finding, Repair};
 
 /// Parts of the errors that Kong passes on when Postgres rejects its password, user or database.
-const LOGIN_ERRORS: [&str; 3] = ["password", "authentication failed", "does not exist"];
+const LOGIN_ERRORS: [&str; 3] = ["password", "authentication", "does not exist"];
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else {
@@ -47,11 +47,11 @@ fn is_login_rejected(facts: &Facts) -> bool {
         .trouble
         .as_ref()
         .filter(|failure| failure.code == Code::DATABASE_UNREACHABLE);
-    trouble.is_some_and(|failure| {
-        LOGIN_ERRORS
-            .iter()
-            .any(|words| failure.message.contains(words))
-    })
+    trouble.is_some_and(|failure| is_login_error(&failure.message))
+}
+
+fn is_login_error(message: &str) -> bool {
+    LOGIN_ERRORS.iter().any(|words| message.contains(words))
 }
 
 fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
@@ -95,4 +95,21 @@ fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
         ));
     }
     finding
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_login_is_told_from_an_outage() {
+        // A wrong password gives the first with SCRAM, and the second with MD5.
+        assert!(is_login_error("authentication exchange unsuccessful"));
+        assert!(is_login_error("FATAL: password authentication failed"));
+        assert!(is_login_error("FATAL: database \"kong\" does not exist"));
+
+        assert!(!is_login_error("connection refused"));
+        assert!(!is_login_error("timeout"));
+        assert!(!is_login_error("Kong cannot reach its database"));
+    }
 }

@@ -16,8 +16,10 @@ mod page;
 mod request;
 mod root;
 mod scrape;
+mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::ControlFlow;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -90,6 +92,14 @@ pub struct AdminApi {
     root_workaround: Option<root::RootWorkaround>,
     /// Set if Kong has a database, whose outage may explain a failed request.
     database: Option<Database>,
+}
+
+/// What a 404 for a collection means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Fail,
+    /// Its parent is gone, or Kong has not loaded the plugin that defines it.
+    NoRows,
 }
 
 /// The answer of `/status/ready`.
@@ -247,22 +257,43 @@ impl AdminApi {
         path: &str,
         mut visit: impl FnMut(&str, &Value) + Send,
     ) -> Result<(), Failure> {
+        self.scan_rows(path, PAGE_SIZE, IfMissing::Fail, |id, row| {
+            visit(id, &row);
+            ControlFlow::Continue(())
+        })
+        .await
+    }
+
+    /// As [`Self::for_each_row`], until `visit` breaks.
+    async fn scan_rows(
+        &self,
+        path: &str,
+        page_size: usize,
+        if_missing: IfMissing,
+        mut visit: impl FnMut(&str, Value) -> ControlFlow<()> + Send,
+    ) -> Result<(), Failure> {
         // A repeated offset or id shows that the paging is broken, so rows may be missing.
         let mut seen_offsets: HashSet<String> = HashSet::new();
         let mut seen_ids: HashSet<String> = HashSet::new();
-        let base = format!("{path}?size={PAGE_SIZE}");
+        let base = format!("{path}?size={page_size}");
         let mut next = base.clone();
         for _ in 0..MAX_PAGES {
             let (status, body) = self.request(Method::GET, &next).await?;
+            if status == StatusCode::NOT_FOUND && if_missing == IfMissing::NoRows {
+                return Ok(());
+            }
             let page: Page = parse_response(&next, status, &body)?;
             for row in page.rows(path)? {
                 let id = row["id"]
                     .as_str()
+                    .map(str::to_owned)
                     .ok_or_else(|| bad_response(&format!("a row of {path} has no id")))?;
-                if !seen_ids.insert(id.to_owned()) {
+                if !seen_ids.insert(id.clone()) {
                     return Err(bad_response(&format!("{path} lists {id} twice")));
                 }
-                visit(id, &row);
+                if visit(&id, row).is_break() {
+                    return Ok(());
+                }
             }
 
             let Some(offset) = page.offset.as_str() else {

@@ -8,6 +8,7 @@
 
 mod lmdb;
 mod lua_value;
+mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -21,9 +22,9 @@ use crate::gateway::admin_api;
 use crate::gateway::conf::kong_env::KongEnv;
 use lmdb::{Snapshot, Version};
 
+pub use workspaces::read_workspaces;
+
 const DATABASE: &str = "_default";
-/// How the keys of plugin entities begin: up to Kong 3.8, in 3.9, and later.
-const KEY_PREFIXES: [&str; 3] = ["plugins:", "plugins|", "I|plugins|"];
 /// With those of [`ScopeKind`], the fields that the Admin API shows too.
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
@@ -77,16 +78,35 @@ fn lmdb_path(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
 
 /// All plugin entities, by id.
 fn read_rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
-    (0..TRIES).find_map(|_| {
-        let snapshot = Snapshot::open(path)?;
+    read_consistently(path, |snapshot| {
         let mut rows = BTreeMap::new();
-        for prefix in KEY_PREFIXES {
-            snapshot.for_each_value(DATABASE, prefix, &mut |value| {
+        for prefix in key_prefixes("plugins") {
+            snapshot.for_each_value(DATABASE, &prefix, &mut |value| {
                 rows.extend(decode_row(value))
             })?;
         }
-        // The rows are consistent only if Kong has written nothing meanwhile.
-        (Snapshot::open(path)?.version == snapshot.version).then_some((snapshot.version, rows))
+        Some(rows)
+    })
+}
+
+/// How the keys of a table's entities begin: up to Kong 3.8, in 3.9, and later.
+fn key_prefixes(table: &str) -> [String; 3] {
+    [
+        format!("{table}:"),
+        format!("{table}|"),
+        format!("I|{table}|"),
+    ]
+}
+
+/// Repeats `read` if Kong writes meanwhile, because the result may then be inconsistent.
+fn read_consistently<T>(
+    path: &Path,
+    read: impl Fn(&Snapshot) -> Option<T>,
+) -> Option<(Version, T)> {
+    (0..TRIES).find_map(|_| {
+        let snapshot = Snapshot::open(path)?;
+        let result = read(&snapshot)?;
+        (Snapshot::open(path)?.version == snapshot.version).then_some((snapshot.version, result))
     })
 }
 

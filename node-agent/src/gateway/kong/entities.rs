@@ -10,6 +10,7 @@ pub(super) mod declare;
 pub(super) mod detach;
 mod file_drift;
 pub(super) mod memory_only;
+mod rehearsal_plan;
 
 use async_trait::async_trait;
 use kctl_kong_config::fit::fit;

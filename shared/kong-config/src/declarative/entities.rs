@@ -58,6 +58,20 @@ impl<'a> Entity<'a> {
         NAME_FIELDS.into_iter().find_map(|field| self.text(field))
     }
 
+    /// The position of the entity that a field such as `service` stands for.
+    pub fn parent(&self, field: &str) -> Option<usize> {
+        self.parents.get(field).copied()
+    }
+
+    /// Its fields without the nested entities.
+    pub fn own_fields(&self) -> Map<String, Value> {
+        self.fields
+            .iter()
+            .filter(|(key, value)| !holds_entities(key, value))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+
     /// The name that Kong accepts in a reference.
     pub(super) fn key(&self) -> Option<&'a str> {
         self.text("name").or_else(|| self.text("username"))
@@ -93,6 +107,11 @@ impl<'a> Entities<'a> {
                 self.all[position].parents.entry(field).or_insert(parent);
             }
         }
+    }
+
+    /// Whether the format is older than 3.0.
+    pub fn has_old_format(&self) -> bool {
+        self.old_format
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Entity<'a>> {

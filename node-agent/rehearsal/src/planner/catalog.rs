@@ -1,0 +1,201 @@
+//! All enabled plugin configurations of a workspace, from one scan.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+
+use kctl_kong_config::Scope;
+use kctl_kong_config::effective::{self, effective};
+use kctl_kong_config::secret::is_vault_reference;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+use serde_json::{Value, json};
+
+use super::source::{Kind, Query, Source, read_all, stop_if};
+use super::{Tasks, bundled, row};
+
+/// Limits the memory of a catalog. About 100,000 ordinary configurations fit.
+const MAX_BYTES: usize = 64 << 20;
+/// The estimated memory of a configuration without its settings.
+const CONFIG_BYTES: usize = 500;
+const VAULT_SCHEME: &str = "{vault://";
+const ENV_VAULT: &str = "env";
+
+pub struct Config {
+    pub id: String,
+    pub plugin: String,
+    pub instance_name: Option<String>,
+    /// With ids.
+    pub scope: Scope,
+    /// Kong runs a plugin for HTTP requests if it has any protocol of nginx's HTTP subsystem.
+    pub is_http: bool,
+    /// The fields that decide its behavior, as JSON with sorted keys. Equal configurations share
+    /// the text. `None` for a plugin that the document leaves out.
+    pub settings: Option<Arc<str>>,
+}
+
+impl Config {
+    pub fn parse_settings(&self) -> Value {
+        self.settings
+            .as_deref()
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
+    }
+
+    fn mentions_vault(&self) -> bool {
+        self.settings
+            .as_deref()
+            .is_some_and(|text| text.contains(VAULT_SCHEME))
+    }
+}
+
+#[derive(Default)]
+pub struct Catalog {
+    by_scope: BTreeMap<Scope, Vec<Config>>,
+    distinct_settings: HashSet<Arc<str>>,
+    bytes: usize,
+    /// The rows of the vaults that read environment variables.
+    pub env_vaults: Vec<Value>,
+}
+
+impl Catalog {
+    pub async fn read(source: &dyn Source, tasks: &Tasks) -> Result<Self, Failure> {
+        let mut catalog = Self::default();
+        let mut add = |row: Value| {
+            if row["enabled"] != false {
+                catalog.add(row, tasks);
+            }
+            stop_if(catalog.bytes > MAX_BYTES)
+        };
+        source.scan(Query::All(Kind::Plugins), &mut add).await?;
+        if catalog.bytes > MAX_BYTES {
+            let message = format!(
+                "Kong's plugin configurations take more than {} MiB",
+                MAX_BYTES >> 20
+            );
+            return Err(Failure::new(Code::ADMIN_API_BAD_ANSWER, message));
+        }
+
+        if catalog.all().any(Config::mentions_vault) {
+            catalog.env_vaults = read_all(source, Query::All(Kind::Vaults)).await?;
+            catalog
+                .env_vaults
+                .retain(|vault| vault["name"] == ENV_VAULT);
+        }
+        Ok(catalog)
+    }
+
+    fn add(&mut self, row: Value, tasks: &Tasks) {
+        let plugin = row["name"].as_str().unwrap_or_default().to_owned();
+        let is_upgraded = tasks.keys().any(|name| name.as_str() == plugin);
+        let is_kept = is_upgraded || !bundled::is_left_out(&plugin);
+        let config = Config {
+            id: row::id(&row).to_owned(),
+            plugin,
+            instance_name: row["instance_name"].as_str().map(str::to_owned),
+            scope: Scope::from_fn(|kind| row::parent(&row, kind.as_str()).map(str::to_owned)),
+            is_http: row::has_protocol(&row, &["http", "https", "grpc", "grpcs"]),
+            settings: is_kept.then(|| self.intern_settings(&row)),
+        };
+        self.bytes += CONFIG_BYTES;
+        // Most scopes have one configuration, and a list would reserve room for four.
+        self.by_scope
+            .entry(config.scope.clone())
+            .or_insert_with(|| Vec::with_capacity(1))
+            .push(config);
+    }
+
+    fn intern_settings(&mut self, row: &Value) -> Arc<str> {
+        let mut settings = json!({
+            "config": row["config"],
+            "ordering": row["ordering"],
+            "protocols": row["protocols"],
+        });
+        settings.sort_all_objects();
+        let text: Arc<str> = settings.to_string().into();
+        if let Some(known) = self.distinct_settings.get(&text) {
+            return known.clone();
+        }
+        self.bytes += text.len();
+        self.distinct_settings.insert(text.clone());
+        text
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Config> {
+        self.by_scope.values().flatten()
+    }
+
+    pub fn scopes(&self) -> impl Iterator<Item = &Scope> {
+        self.by_scope.keys()
+    }
+
+    pub fn count(&self, plugin: &PluginName) -> u32 {
+        self.all()
+            .filter(|config| config.plugin == plugin.as_str())
+            .count() as u32
+    }
+
+    /// The configurations that match an HTTP request with this route, service and consumer.
+    pub fn matching(&self, request: &Scope) -> Vec<&Config> {
+        let mut scopes = vec![Scope::default()];
+        for (kind, id) in request.parts() {
+            for mut narrower in scopes.clone() {
+                narrower.set(kind, Some(id.to_owned()));
+                scopes.push(narrower);
+            }
+        }
+        scopes
+            .iter()
+            .filter_map(|scope| self.by_scope.get(scope))
+            .flatten()
+            .filter(|config| config.is_http)
+            .collect()
+    }
+
+    pub fn plugins_at(&self, request: &Scope) -> BTreeSet<&str> {
+        self.matching(request)
+            .into_iter()
+            .map(|config| config.plugin.as_str())
+            .collect()
+    }
+
+    /// Whether Kong uses `config` on this route and service, and not a more specific one.
+    pub fn is_effective(&self, config: &Config, place: &Scope) -> bool {
+        let place = Scope {
+            consumer: config.scope.consumer.clone(),
+            ..place.clone()
+        };
+        let rivals = self
+            .matching(&place)
+            .into_iter()
+            .filter(|other| other.plugin == config.plugin);
+        let scopes: Vec<Scope> = rivals.map(|other| other.scope.clone()).collect();
+        let request = effective::Request {
+            service: place.service,
+            route: place.route,
+            consumer: place.consumer,
+            consumer_groups: Vec::new(),
+        };
+        effective(&scopes, &request).is_some_and(|found| scopes[found.winner] == config.scope)
+    }
+
+    /// Whether `config` refers to a vault other than the environment.
+    pub fn needs_remote_vault(&self, config: &Config) -> bool {
+        if !config.mentions_vault() {
+            return false;
+        }
+        let is_env = |name: &str| {
+            name == ENV_VAULT || self.env_vaults.iter().any(|vault| vault["prefix"] == name)
+        };
+        let mut is_needed = false;
+        row::for_each_leaf(&config.parse_settings(), "", &mut |_, value| {
+            is_needed |= vault_name(value).is_some_and(|name| !is_env(name));
+        });
+        is_needed
+    }
+}
+
+fn vault_name(value: &Value) -> Option<&str> {
+    let reference = value.as_str().filter(|_| is_vault_reference(value))?;
+    reference.strip_prefix(VAULT_SCHEME)?.split('/').next()
+}

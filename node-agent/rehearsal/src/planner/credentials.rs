@@ -1,0 +1,146 @@
+//! Finds the stored credentials that a probe presents to Kong's own auth plugins.
+
+use std::collections::BTreeSet;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use kctl_shared::probe::Probe;
+use serde_json::Value;
+
+use super::catalog::Config;
+use super::draft::{Draft, Field};
+use super::gaps::Reason;
+use super::lookup::Lookup;
+use super::route::Route;
+use super::row;
+use super::source::{Kind, Query, stop_if};
+
+/// A lookup by key would write the key to the Admin API's access log. So the planner scans the
+/// keys, and gives up after so many.
+pub const MAX_SCANNED_KEYS: usize = 20_000;
+
+/// Finds the rows of the probe's credentials. It drops the source's errors, which may quote a
+/// username.
+pub async fn find(
+    lookup: &Lookup<'_>,
+    probe: &Probe,
+    routes: &[Route],
+) -> Result<Vec<(Kind, Value)>, Reason> {
+    let request = Draft::from_probe(probe, false);
+    let mut presented = BTreeSet::new();
+    for route in routes {
+        for config in lookup.catalog.matching(&route.scope()) {
+            presented.extend(list_presented(config, &request));
+        }
+    }
+
+    let mut found = Vec::new();
+    for (kind, key) in presented {
+        let row = match kind {
+            Kind::KeyAuths => scan_for_key(lookup, &key).await?,
+            _ => lookup
+                .get(kind, &key)
+                .await
+                .map_err(|_| Reason::UnreadableCredentials)?,
+        };
+        found.extend(row.map(|row| (kind, row)));
+    }
+    Ok(found)
+}
+
+async fn scan_for_key(lookup: &Lookup<'_>, key: &str) -> Result<Option<Value>, Reason> {
+    let mut found = None;
+    let mut scanned = 0;
+    let mut check = |row: Value| {
+        scanned += 1;
+        found = (row["key"] == key).then_some(row);
+        stop_if(found.is_some() || scanned == MAX_SCANNED_KEYS)
+    };
+    lookup
+        .source
+        .scan(Query::All(Kind::KeyAuths), &mut check)
+        .await
+        .map_err(|_| Reason::UnreadableCredentials)?;
+    if found.is_none() && scanned == MAX_SCANNED_KEYS {
+        return Err(Reason::ManyKeys);
+    }
+    Ok(found)
+}
+
+/// The keys or usernames by which this plugin would look up a credential. A fork of a bundled
+/// plugin usually keeps a part of its name, or its fields.
+fn list_presented(config: &Config, request: &Draft) -> Vec<(Kind, String)> {
+    let settings = config.parse_settings();
+    let fields = &settings["config"];
+    let values = request
+        .headers
+        .iter()
+        .chain(&request.query)
+        .map(|(_, value)| value.as_str());
+    let (kind, keys) = if config.plugin.contains("key-auth") || fields["key_names"].is_array() {
+        (Kind::KeyAuths, list_api_keys(fields, request))
+    } else if config.plugin.contains("basic-auth") {
+        (
+            Kind::BasicAuths,
+            values.filter_map(basic_username).collect(),
+        )
+    } else if config.plugin.contains("hmac-auth") {
+        (Kind::HmacAuths, values.filter_map(hmac_username).collect())
+    } else if config.plugin.contains("jwt") {
+        let claim = fields["key_claim_name"].as_str().unwrap_or("iss");
+        // A token may follow `Bearer`, or be one of several cookies.
+        let words = values.flat_map(|value| value.split([' ', ';', '=']));
+        (
+            Kind::Jwts,
+            words.filter_map(|word| jwt_claim(word, claim)).collect(),
+        )
+    } else {
+        return Vec::new();
+    };
+    keys.into_iter().map(|key| (kind, key)).collect()
+}
+
+fn list_api_keys(fields: &Value, request: &Draft) -> Vec<String> {
+    let mut names = row::texts(&fields["key_names"]);
+    if names.is_empty() {
+        names.push("apikey");
+    }
+    let places = names.into_iter().flat_map(|name| {
+        [
+            Field::Header(name.to_lowercase()),
+            Field::Query(name.into()),
+        ]
+    });
+    places
+        .flat_map(|field| request.values(&field))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn basic_username(header: &str) -> Option<String> {
+    let (_, encoded) = header
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = STANDARD_NO_PAD
+        .decode(encoded.trim().trim_end_matches('='))
+        .ok()?;
+    let (username, _) = str::from_utf8(&decoded).ok()?.split_once(':')?;
+    Some(username.to_owned())
+}
+
+fn hmac_username(header: &str) -> Option<String> {
+    let (_, rest) = header.split_once("username=\"")?;
+    let (username, _) = rest.split_once('"')?;
+    Some(username.to_owned())
+}
+
+/// Kong looks for the claim in the payload, and then in the token's header.
+fn jwt_claim(token: &str, claim: &str) -> Option<String> {
+    let mut parts = token.split('.');
+    let header = parts.next()?;
+    let payload = parts.next()?;
+    [payload, header].into_iter().find_map(|part| {
+        let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()?;
+        claims[claim].as_str().map(str::to_owned)
+    })
+}

@@ -1,0 +1,137 @@
+//! Parses the language of Kong's expressions router. Unfamiliar parts become
+//! [`Condition::Unknown`].
+
+use super::condition::{Case, Condition, Test};
+use super::draft::Field;
+use super::pattern::Pattern;
+
+/// Bounds the recursion.
+const MAX_DEPTH: usize = 32;
+/// An operator comes before those that are its prefixes.
+const OPERATORS: [&str; 12] = [
+    "==", "!=", "^=", "=^", "~", ">=", "<=", ">", "<", "contains", "not in", "in",
+];
+
+pub fn parse(text: &str) -> Condition {
+    let mut parser = Parser { rest: text };
+    let condition = parser.read_chain(0);
+    condition
+        .filter(|_| parser.rest.trim().is_empty())
+        .unwrap_or(Condition::Unknown)
+}
+
+struct Parser<'a> {
+    rest: &'a str,
+}
+
+impl<'a> Parser<'a> {
+    /// Reads terms that one operator joins. A mix of `&&` and `||` without parentheses is left to
+    /// Kong.
+    fn read_chain(&mut self, depth: usize) -> Option<Condition> {
+        let mut terms = vec![self.read_term(depth)?];
+        let is_any = self.rest.trim_start().starts_with("||");
+        while self.skip(if is_any { "||" } else { "&&" }) {
+            terms.push(self.read_term(depth)?);
+        }
+        Some(if is_any {
+            Condition::Any(terms)
+        } else {
+            Condition::All(terms)
+        })
+    }
+
+    fn read_term(&mut self, depth: usize) -> Option<Condition> {
+        if depth > MAX_DEPTH {
+            return None;
+        }
+        if self.skip("!") {
+            return Some(Condition::Not(self.read_term(depth + 1)?.into()));
+        }
+        if self.skip("(") {
+            let inner = self.read_chain(depth + 1)?;
+            return self.skip(")").then_some(inner);
+        }
+        self.read_predicate()
+    }
+
+    fn read_predicate(&mut self) -> Option<Condition> {
+        let mut case = Case::Original;
+        let mut name = self.read_word()?;
+        // The functions `lower` and `any` may wrap the field.
+        while self.skip("(") {
+            if name == "lower" {
+                case = Case::Lower;
+            }
+            name = self.read_word()?;
+        }
+        while self.skip(")") {}
+        let operator = OPERATORS.into_iter().find(|operator| self.skip(operator))?;
+        let value = self.read_value()?;
+
+        let Some(field) = parse_field(name) else {
+            return Some(Condition::Unknown);
+        };
+        let test = |test| Condition::Test(field.clone(), case, test);
+        Some(match operator {
+            "==" => test(Test::Equals(value)),
+            "^=" => test(Test::Prefix(value)),
+            "=^" => test(Test::Suffix(value)),
+            "contains" => test(Test::Contains(value)),
+            "~" => test(Test::Regex(Pattern::new(value))),
+            "!=" => {
+                let is_present = test(Test::Contains(String::new()));
+                Condition::All(vec![
+                    is_present,
+                    Condition::Not(test(Test::Equals(value)).into()),
+                ])
+            }
+            _ => Condition::Unknown,
+        })
+    }
+
+    fn read_value(&mut self) -> Option<String> {
+        if self.skip("r#\"") {
+            let (value, rest) = self.rest.split_once("\"#")?;
+            self.rest = rest;
+            return Some(value.to_owned());
+        }
+        if !self.rest.starts_with('"') {
+            return self.read_word().map(str::to_owned);
+        }
+        // The escapes of a string are a subset of JSON's.
+        let mut strings = serde_json::Deserializer::from_str(self.rest).into_iter::<String>();
+        let value = strings.next()?.ok()?;
+        self.rest = &self.rest[strings.byte_offset()..];
+        Some(value)
+    }
+
+    /// Reads a name, a number or an address.
+    fn read_word(&mut self) -> Option<&'a str> {
+        let text = self.rest.trim_start();
+        self.rest =
+            text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "._:/-".contains(c));
+        let word = &text[..text.len() - self.rest.len()];
+        (!word.is_empty()).then_some(word)
+    }
+
+    /// Skips white space, and then `token` if it is next.
+    fn skip(&mut self, token: &str) -> bool {
+        let text = self.rest.trim_start();
+        self.rest = text.strip_prefix(token).unwrap_or(text);
+        text.starts_with(token)
+    }
+}
+
+fn parse_field(name: &str) -> Option<Field> {
+    Some(match name {
+        "http.method" => Field::Method,
+        "net.protocol" => Field::Scheme,
+        "http.host" => Field::Host,
+        "http.path" => Field::Path,
+        "http.headers.host" | "http.headers.content_length" => return None,
+        _ => match name.strip_prefix("http.headers.") {
+            Some(header) => Field::Header(header.to_lowercase().replace('_', "-")),
+            None => Field::Query(name.strip_prefix("http.queries.")?.to_owned()),
+        },
+    })
+}

@@ -1,0 +1,120 @@
+//! Collects what cannot be rehearsed, and merges it by reason.
+
+use std::collections::BTreeMap;
+
+use kctl_kong_config::Scope;
+use kctl_shared::rehearsal::Gap;
+use kctl_shared::spec::Failure;
+
+use super::catalog::Config;
+use super::credentials::MAX_SCANNED_KEYS;
+use super::lookup::Lookup;
+use super::probes::MAX_ROUTES_OF_PROBE;
+use super::source::Kind;
+use super::{MAX_SAMPLES, row};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    OverLimit,
+    OtherWorkspace,
+    NotHttp,
+    ConsumerGroup,
+    RemoteVault,
+    NoRoute,
+    NoConsumer,
+    ServiceDisabled,
+    ProbeWithoutRoute,
+    ProbeWithManyRoutes,
+    ManyKeys,
+    UnreadableCredentials,
+}
+
+impl Reason {
+    /// Continues "not rehearsed, because …".
+    fn describe(self) -> String {
+        match self {
+            Self::OverLimit => {
+                format!("the limit is {MAX_SAMPLES} distinct configurations of a plugin")
+            }
+            Self::OtherWorkspace => "a rehearsal covers only one workspace".into(),
+            Self::NotHttp => "a rehearsal sends no gRPC or stream traffic".into(),
+            Self::ConsumerGroup => "a rehearsal has no consumer groups".into(),
+            Self::RemoteVault => "the configuration needs a vault other than env".into(),
+            Self::NoRoute => "no HTTP route uses the configuration".into(),
+            Self::NoConsumer => "the consumer was not found".into(),
+            Self::ServiceDisabled => "the service is disabled".into(),
+            Self::ProbeWithoutRoute => "no HTTP route matches it".into(),
+            Self::ProbeWithManyRoutes => {
+                format!("more than {MAX_ROUTES_OF_PROBE} routes may match it")
+            }
+            Self::ManyKeys => format!("its key is not among Kong's first {MAX_SCANNED_KEYS}"),
+            Self::UnreadableCredentials => "Kong's credentials could not be read".into(),
+        }
+    }
+}
+
+enum Subject {
+    Text(String),
+    /// Its name costs a lookup, so only the first subject of a gap gets one.
+    Config(Scope),
+}
+
+/// For each reason, the first subject and the number of all.
+#[derive(Default)]
+pub struct Gaps(BTreeMap<Reason, (Subject, usize)>);
+
+impl Gaps {
+    pub fn add(&mut self, reason: Reason, place: String) {
+        self.count(reason, Subject::Text(place));
+    }
+
+    pub fn add_configs(&mut self, reason: Reason, configs: &[&Config]) {
+        for config in configs {
+            self.count(reason, Subject::Config(config.scope.clone()));
+        }
+    }
+
+    fn count(&mut self, reason: Reason, subject: Subject) {
+        let (_, count) = self.0.entry(reason).or_insert((subject, 0));
+        *count += 1;
+    }
+
+    pub async fn describe(self, lookup: &Lookup<'_>) -> Result<Vec<Gap>, Failure> {
+        let mut gaps = Vec::new();
+        for (reason, (subject, count)) in self.0 {
+            let mut place = match subject {
+                Subject::Text(text) => row::printable(&text),
+                Subject::Config(scope) => describe_scope(lookup, &scope).await?,
+            };
+            if count > 1 {
+                place = format!("{place} and {} more", count - 1);
+            }
+            gaps.push(Gap {
+                place,
+                reason: reason.describe(),
+            });
+        }
+        Ok(gaps)
+    }
+}
+
+async fn describe_scope(lookup: &Lookup<'_>, scope: &Scope) -> Result<String, Failure> {
+    let parts = [
+        ("route", Kind::Routes, &scope.route),
+        ("service", Kind::Services, &scope.service),
+        ("consumer", Kind::Consumers, &scope.consumer),
+    ];
+    for (word, kind, id) in parts {
+        if let Some(id) = id {
+            let found = lookup.get(kind, id).await?;
+            let label = found
+                .as_ref()
+                .map_or_else(|| row::printable(id), row::label);
+            return Ok(format!("{word} {label}"));
+        }
+    }
+    Ok(match &scope.consumer_group {
+        Some(id) => format!("consumer group {}", row::printable(id)),
+        None => "the global configuration".into(),
+    })
+}

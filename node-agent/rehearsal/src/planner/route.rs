@@ -1,0 +1,167 @@
+//! A route, and the condition that its fields express.
+
+use kctl_kong_config::Scope;
+use serde_json::{Map, Value, json};
+
+use super::condition::{Case, Condition, Test};
+use super::draft::{Draft, Field, split_port};
+use super::pattern::Pattern;
+use super::{expression, row};
+
+/// The fields by which a route without an expression matches HTTP requests.
+pub const MATCHERS: [&str; 4] = ["methods", "hosts", "headers", "paths"];
+
+#[derive(Clone)]
+pub struct Route {
+    /// As the document will have it.
+    pub row: Value,
+    /// Its id on the gateway. A copy has another one in its row.
+    pub real_id: String,
+    pub label: String,
+    /// The row lacks them, because the requests of a rehearsal have no TLS handshake.
+    snis: Value,
+}
+
+impl Route {
+    pub fn new(mut row: Value) -> Self {
+        let mut route = Self {
+            real_id: row::id(&row).to_owned(),
+            label: row::label(&row),
+            snis: row["snis"].take(),
+            row,
+        };
+        if route.expression().is_none() && route.matcher_count() == 0 {
+            route.row["paths"] = json!(["/"]);
+        }
+        route
+    }
+
+    pub fn id(&self) -> &str {
+        row::id(&self.row)
+    }
+
+    pub fn scope(&self) -> Scope {
+        Scope {
+            route: Some(self.real_id.clone()),
+            service: row::parent(&self.row, "service").map(str::to_owned),
+            ..Scope::default()
+        }
+    }
+
+    pub fn is_http(&self) -> bool {
+        row::has_protocol(&self.row, &["http", "https"])
+    }
+
+    pub fn needs_https(&self) -> bool {
+        !row::has_protocol(&self.row, &["http"])
+    }
+
+    pub fn expression(&self) -> Option<&str> {
+        self.row["expression"].as_str()
+    }
+
+    /// `None` without an expression. Kong tries such routes last.
+    pub fn priority(&self) -> Option<u64> {
+        self.expression()
+            .map(|_| self.row["priority"].as_u64().unwrap_or_default())
+    }
+
+    pub fn header_count(&self) -> usize {
+        self.row["headers"].as_object().map_or(0, Map::len)
+    }
+
+    pub fn matcher_count(&self) -> usize {
+        let lists = MATCHERS
+            .iter()
+            .filter(|field| !row::texts(&self.row[**field]).is_empty());
+        lists.count() + usize::from(self.header_count() > 0)
+    }
+
+    pub fn has_regex_path(&self) -> bool {
+        row::texts(&self.row["paths"])
+            .iter()
+            .any(|path| path.starts_with('~'))
+    }
+
+    /// The length of its longest path that is a prefix of the request's.
+    pub fn prefix_length(&self, request: &Draft) -> usize {
+        let paths = row::texts(&self.row["paths"]).into_iter();
+        paths
+            .filter(|path| request.path.starts_with(path))
+            .map(str::len)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Whether a client that sends its host as the SNI can use the route.
+    pub fn accepts_sni(&self, requests: &[Draft]) -> bool {
+        !self.needs_https() || any_of(&self.snis, host_condition).may_match_any(requests)
+    }
+
+    pub fn condition(&self) -> Condition {
+        if let Some(text) = self.expression() {
+            return expression::parse(text);
+        }
+        let mut parts = vec![
+            any_of(&self.row["methods"], |method| equals(Field::Method, method)),
+            any_of(&self.row["hosts"], host_condition),
+            any_of(&self.row["paths"], path_condition),
+        ];
+        for (name, values) in self.row["headers"].as_object().into_iter().flatten() {
+            parts.push(header_condition(name, values));
+        }
+        if self.row["sources"][0].is_object() || self.row["destinations"][0].is_object() {
+            parts.push(Condition::Unknown);
+        }
+        Condition::All(parts)
+    }
+}
+
+/// An empty list matches every request.
+fn any_of(list: &Value, to_condition: impl Fn(&str) -> Condition) -> Condition {
+    let parts: Vec<_> = row::texts(list).into_iter().map(to_condition).collect();
+    if parts.is_empty() {
+        Condition::All(parts)
+    } else {
+        Condition::Any(parts)
+    }
+}
+
+fn equals(field: Field, value: &str) -> Condition {
+    Condition::Test(field, Case::Original, Test::Equals(value.into()))
+}
+
+fn host_condition(authority: &str) -> Condition {
+    let (host, port) = split_port(authority);
+    let test = match (host.strip_prefix('*'), host.strip_suffix('*')) {
+        (Some(suffix), _) => Test::Suffix(suffix.into()),
+        (_, Some(prefix)) => Test::Prefix(prefix.into()),
+        _ => Test::Equals(host.into()),
+    };
+    let mut parts = vec![Condition::Test(Field::Host, Case::Original, test)];
+    parts.extend(port.map(|port| equals(Field::Port, port)));
+    Condition::All(parts)
+}
+
+fn path_condition(path: &str) -> Condition {
+    let test = match path.strip_prefix('~') {
+        Some(regex) => Test::Regex(Pattern::new(format!("^{}", regex.trim_start_matches('^')))),
+        None => Test::Prefix(path.into()),
+    };
+    Condition::Test(Field::Path, Case::Original, test)
+}
+
+fn header_condition(name: &str, values: &Value) -> Condition {
+    any_of(values, |value| {
+        let lower = value.to_lowercase();
+        let test = match value.strip_prefix("~*") {
+            None => Test::Equals(lower),
+            Some(regex) if value == lower && row::texts(values).len() == 1 => {
+                Test::Regex(Pattern::new(regex.into()))
+            }
+            // The routers disagree on a pattern with capitals, or among other values.
+            Some(_) => return Condition::Unknown,
+        };
+        Condition::Test(Field::Header(name.to_lowercase()), Case::Lower, test)
+    })
+}

@@ -1,0 +1,114 @@
+//! The port through which the planner reads the entities of one workspace.
+
+use std::ops::ControlFlow;
+
+use async_trait::async_trait;
+use kctl_shared::spec::Failure;
+use serde_json::Value;
+
+/// The kinds of entities that a rehearsal can need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Services,
+    Routes,
+    Plugins,
+    Vaults,
+    Consumers,
+    Acls,
+    KeyAuths,
+    BasicAuths,
+    HmacAuths,
+    Jwts,
+}
+
+impl Kind {
+    pub const ALL: [Self; 10] = [
+        Self::Services,
+        Self::Routes,
+        Self::Plugins,
+        Self::Vaults,
+        Self::Consumers,
+        Self::Acls,
+        Self::KeyAuths,
+        Self::BasicAuths,
+        Self::HmacAuths,
+        Self::Jwts,
+    ];
+
+    /// Its name in a declarative configuration and in a data plane's cache.
+    pub fn table(self) -> &'static str {
+        match self {
+            Self::Services => "services",
+            Self::Routes => "routes",
+            Self::Plugins => "plugins",
+            Self::Vaults => "vaults",
+            Self::Consumers => "consumers",
+            Self::Acls => "acls",
+            Self::KeyAuths => "keyauth_credentials",
+            Self::BasicAuths => "basicauth_credentials",
+            Self::HmacAuths => "hmacauth_credentials",
+            Self::Jwts => "jwt_secrets",
+        }
+    }
+
+    /// Its name in the paths of the Admin API.
+    pub fn endpoint(self) -> &'static str {
+        match self {
+            Self::KeyAuths => "key-auths",
+            Self::BasicAuths => "basic-auths",
+            Self::HmacAuths => "hmac-auths",
+            Self::Jwts => "jwts",
+            _ => self.table(),
+        }
+    }
+
+    pub fn is_credential(self) -> bool {
+        matches!(
+            self,
+            Self::KeyAuths | Self::BasicAuths | Self::HmacAuths | Self::Jwts
+        )
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Query<'a> {
+    All(Kind),
+    /// All routes, for a visitor that will probably stop early.
+    FirstRoutes,
+    RoutesOfService(&'a str),
+    AclsOfConsumer(&'a str),
+}
+
+pub type Visitor<'a> = dyn FnMut(Value) -> ControlFlow<()> + Send + 'a;
+
+#[async_trait]
+pub trait Source: Sync {
+    /// Passes rows to `visit` until it breaks. A kind that this Kong lacks has no rows.
+    async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure>;
+
+    /// Finds a row by its id, its username, or the key of a JWT issuer. Kong may log `key`.
+    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure>;
+
+    /// Whether Kong has yet to hash the passwords in these rows.
+    fn has_plain_passwords(&self) -> bool {
+        false
+    }
+}
+
+pub(super) async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
+    let mut rows = Vec::new();
+    let mut collect = |row| {
+        rows.push(row);
+        ControlFlow::Continue(())
+    };
+    source.scan(query, &mut collect).await?;
+    Ok(rows)
+}
+
+pub(super) fn stop_if(is_done: bool) -> ControlFlow<()> {
+    if is_done {
+        ControlFlow::Break(())
+    } else {
+        ControlFlow::Continue(())
+    }
+}

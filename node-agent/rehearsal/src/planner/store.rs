@@ -1,0 +1,158 @@
+//! A [`Source`] in memory, for the rows of a declarative file or of a data plane's cache.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use kctl_kong_config::PackedJson;
+use kctl_kong_config::compare::named_id;
+use kctl_kong_config::declarative::{Entities, Entity};
+use kctl_kong_config::scope::ScopeKind;
+use kctl_shared::spec::Failure;
+use serde_json::{Value, json};
+
+use super::row;
+use super::source::{Kind, Query, Source, Visitor};
+
+#[derive(Debug, Default)]
+pub struct Store {
+    /// By kind and id.
+    tables: BTreeMap<Kind, BTreeMap<String, StoredRow>>,
+    has_plain_passwords: bool,
+}
+
+#[derive(Debug)]
+struct StoredRow {
+    /// Its username or key.
+    key: Option<String>,
+    /// The id of its service or consumer.
+    parent: Option<String>,
+    fields: PackedJson,
+}
+
+impl Store {
+    /// Flattens a declarative configuration, and gives every entity an id.
+    pub fn from_declarative(root: &Value) -> Self {
+        let mut store = Self {
+            has_plain_passwords: root["_transform"] != false,
+            ..Self::default()
+        };
+        let entities = Entities::new(root);
+        let ids: Vec<String> = entities
+            .iter()
+            .enumerate()
+            .map(|(position, entity)| choose_id(entity, position))
+            .collect();
+        for (entity, id) in entities.iter().zip(&ids) {
+            let Some(kind) = Kind::ALL
+                .into_iter()
+                .find(|kind| kind.table() == entity.kind)
+            else {
+                continue;
+            };
+            let mut row = Value::Object(entity.own_fields());
+            row["id"] = json!(id);
+            for field in ScopeKind::ALL.map(ScopeKind::as_str) {
+                if let Some(position) = entity.parent(field) {
+                    row[field] = json!({ "id": ids[position] });
+                } else if row[field].is_string() {
+                    // A plugin whose route is missing must not become a global one.
+                    row[field] = json!({ "id": row[field] });
+                }
+            }
+            if entities.has_old_format() {
+                mark_regex_paths(&mut row);
+            }
+            store.insert(kind, row);
+        }
+        store
+    }
+
+    /// Adds a row, or replaces the row with its id.
+    pub fn insert(&mut self, kind: Kind, row: Value) {
+        let id = row::id(&row).to_owned();
+        let key = row["username"]
+            .as_str()
+            .or(row["key"].as_str())
+            .map(str::to_owned);
+        let parent = row::parent(&row, "service")
+            .or(row::parent(&row, "consumer"))
+            .map(str::to_owned);
+        if let Value::Object(fields) = row {
+            let stored = StoredRow {
+                key,
+                parent,
+                fields: fields.into(),
+            };
+            self.tables.entry(kind).or_default().insert(id, stored);
+        }
+    }
+
+    pub fn count(&self, kind: Kind) -> usize {
+        self.tables.get(&kind).map_or(0, BTreeMap::len)
+    }
+}
+
+fn choose_id(entity: &Entity, position: usize) -> String {
+    // Ids derive from names, and the name of a vault is only its type.
+    let predicted = entity
+        .id
+        .clone()
+        .filter(|_| entity.kind != Kind::Vaults.table());
+    predicted.unwrap_or_else(|| named_id("positions", &position.to_string()))
+}
+
+/// Before format 3.0, any unusual character made a path a regular expression.
+fn mark_regex_paths(row: &mut Value) {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_~/%".contains(c);
+    for path in row
+        .get_mut("paths")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        if let Value::String(path) = path
+            && !path.chars().all(is_plain)
+        {
+            path.insert(0, '~');
+        }
+    }
+}
+
+#[async_trait]
+impl Source for Store {
+    async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
+        let (kind, parent) = match query {
+            Query::All(kind) => (kind, None),
+            Query::FirstRoutes => (Kind::Routes, None),
+            Query::RoutesOfService(id) => (Kind::Routes, Some(id)),
+            Query::AclsOfConsumer(id) => (Kind::Acls, Some(id)),
+        };
+        for row in self
+            .tables
+            .get(&kind)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+        {
+            let is_wanted = parent.is_none() || row.parent.as_deref() == parent;
+            if is_wanted && visit(row.fields.to_value()).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure> {
+        let Some(rows) = self.tables.get(&kind) else {
+            return Ok(None);
+        };
+        let find_by_key = || rows.values().find(|row| row.key.as_deref() == Some(key));
+        Ok(rows
+            .get(key)
+            .or_else(find_by_key)
+            .map(|row| row.fields.to_value()))
+    }
+
+    fn has_plain_passwords(&self) -> bool {
+        self.has_plain_passwords
+    }
+}

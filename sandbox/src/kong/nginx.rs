@@ -10,6 +10,7 @@ mod draining;
 mod master;
 mod serve;
 pub mod signaller;
+mod socket;
 mod timers;
 mod tls;
 mod worker;

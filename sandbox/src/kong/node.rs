@@ -134,7 +134,6 @@ impl Node {
             self.shared.count_router_build();
             self.shared.count_iterator_build();
         }
-        self.build_iterator(&data);
 
         match self.engine.init_worker() {
             Ok(None) => {}
@@ -145,6 +144,8 @@ impl Node {
                 *self.init_error.borrow_mut() = Some(error.to_string());
             }
         }
+        // This calls the plugins' `configure`, which may rely on their `init_worker`.
+        self.build_iterator(&data);
     }
 
     /// Records a failed initialisation. `line` is the line of Kong's `init.lua` that logs it.

@@ -118,8 +118,8 @@ fn check_rights(conf: &Conf) -> Result<(), String> {
         }
     }
     for listener in conf.listeners("proxy_listen") {
-        let address = listener.address;
-        if address.port() < FIRST_UNPRIVILEGED_PORT
+        if let Some(address) = listener.address.tcp()
+            && address.port() < FIRST_UNPRIVILEGED_PORT
             && TcpListener::bind(address).is_err_and(is_denied)
         {
             return Err(format!(

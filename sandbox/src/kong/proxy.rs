@@ -1,7 +1,8 @@
 //! The stand-in's proxy. A request goes through these steps:
 //!
 //! 1. The router finds its route and service.
-//! 2. The plugins' `rewrite` and `access` phases run. A plugin may answer here.
+//! 2. The plugins' `rewrite` and `access` phases run. A plugin may answer here. Without a route,
+//!    only `rewrite` runs.
 //! 3. Otherwise the request goes to the upstream.
 //! 4. The plugins' `header_filter`, `body_filter` and `log` phases run on the response.
 //!
@@ -43,16 +44,8 @@ pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
 async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
     // Another worker may have received a new declarative configuration.
     node.load_declarative_if_due();
-    let router = node.router();
-    let Some(route_match) = router.find(&incoming) else {
-        let id = uuid::Uuid::new_v4().simple().to_string();
-        return Reply::Response(error_response(
-            404,
-            "no Route matched with those values",
-            &id,
-        ));
-    };
-    let request = match LuaRequest::new(node, &incoming, Some(&route_match)) {
+    let route_match = node.router().find(&incoming);
+    let request = match LuaRequest::new(node, &incoming, route_match.as_ref()) {
         Ok(request) => request,
         Err(error) => return internal_error(&error.to_string()),
     };
@@ -67,7 +60,7 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
     let response = if request.has_exited() {
         request.plugin_response()
     } else {
-        match upstream::send(incoming, &route_match, &request).await {
+        match upstream::send(incoming, route_match.as_ref(), &request).await {
             Ok((response, tunnel)) => {
                 upgrade = tunnel;
                 request.store_response(&response);
@@ -151,7 +144,9 @@ async fn run_response_phases(
         body
     };
     let mut response = request.render(parts, body, needs_body);
-    if let Ok(via) = HeaderValue::try_from(format!("1.1 kong/{}", version::simulated())) {
+    if request.has_route()
+        && let Ok(via) = HeaderValue::try_from(format!("1.1 kong/{}", version::simulated()))
+    {
         response.headers_mut().entry(VIA).or_insert(via);
     }
 

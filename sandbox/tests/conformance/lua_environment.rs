@@ -214,7 +214,7 @@ end
 
 function Usual:header_filter(conf)
   kong.response.add_header(conf.response_header, kong.ctx.shared.note)
-  kong.response.set_header("X-Tick", ngx.shared.kong:get("usual"))
+  kong.response.set_header("X-Tick", ngx.shared.kong:get("usual") or "not yet")
 end
 
 function Usual:log() kong.log.serialize() end

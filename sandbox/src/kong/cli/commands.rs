@@ -110,15 +110,16 @@ pub fn health(args: &Args, output: &mut Output) -> Outcome {
 /// `kong drain`: sends a request to the first status listener; exits 0 even if that fails.
 pub fn drain(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::prefix_conf(args)?;
-    let Some(listener) = conf
+    let Some(address) = conf
         .listeners("status_listen")
         .iter()
         .find(|listener| !listener.ssl)
+        .and_then(|listener| listener.address.tcp())
     else {
         output.print("No status listeners found in configuration.");
         return Ok(());
     };
-    match request_drain(listener.address) {
+    match request_drain(address) {
         Ok(true) => output.print("Kong's status successfully changed to 'draining'"),
         Ok(false) => output.print("Failed to send request to Kong"),
         Err(error) => output.print(format!("Failed to send request to Kong: {error}")),

@@ -1,5 +1,6 @@
 //! Parses Kong's `*_listen` settings, such as `0.0.0.0:8000, 0.0.0.0:8443 http2 ssl`.
 
+use std::fmt;
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
@@ -7,14 +8,47 @@ use serde_json::{Value, json};
 /// One address a server listens on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listener {
-    /// The address, IP and port.
-    pub address: SocketAddr,
+    pub address: Address,
     /// Text form as `GET /` shows it.
     pub text: String,
     /// Flags after the address: `ssl`, `http2`, `reuseport`, …
     pub flags: Vec<String>,
     /// Whether TLS is spoken here.
     pub ssl: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Address {
+    Tcp(SocketAddr),
+    /// Such as `unix:8000`. Kong takes that for a host and a port, and nginx for the Unix socket
+    /// `8000` in its working directory.
+    Unix(u16),
+}
+
+impl Address {
+    fn parse(text: &str) -> Option<Self> {
+        if let Some(number) = text.strip_prefix("unix:") {
+            return number.parse().ok().map(Self::Unix);
+        }
+        let text = text.replace("localhost", "127.0.0.1");
+        text.parse().ok().map(Self::Tcp)
+    }
+
+    pub fn tcp(self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(address) => Some(address),
+            Self::Unix(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => address.fmt(f),
+            Self::Unix(number) => write!(f, "unix:{number}"),
+        }
+    }
 }
 
 const FLAGS: [&str; 7] = [
@@ -53,10 +87,7 @@ pub fn parse(key: &str, value: &str) -> Result<Vec<Listener>, String> {
         if !flags.iter().all(|flag| is_known_flag(flag)) {
             return Err(syntax_error(key));
         }
-        let address: SocketAddr = address
-            .replace("localhost", "127.0.0.1")
-            .parse()
-            .map_err(|_| syntax_error(key))?;
+        let address = Address::parse(address).ok_or_else(|| syntax_error(key))?;
         let ssl = flags.iter().any(|flag| flag == "ssl");
         let text = std::iter::once(address.to_string())
             .chain(flags.iter().cloned())
@@ -77,6 +108,10 @@ impl Listener {
     pub fn to_json(&self) -> Value {
         let has = |name: &str| self.flags.iter().any(|flag| flag == name);
         let backlog = self.flags.iter().find(|flag| flag.starts_with("backlog="));
+        let (ip, port) = match self.address {
+            Address::Tcp(address) => (address.ip().to_string(), address.port()),
+            Address::Unix(number) => ("unix".to_owned(), number),
+        };
         // Kong's keys are the Lua patterns with which it matches the flags.
         json!({
             "proxy_protocol": has("proxy_protocol"),
@@ -90,8 +125,8 @@ impl Listener {
             "so_keepalive=off": has("so_keepalive=off"),
             "so_keepalive=%w*:%w*:%d*": false,
             "listener": self.text,
-            "port": self.address.port(),
-            "ip": self.address.ip().to_string(),
+            "port": port,
+            "ip": ip,
             "bind": has("bind"),
             "http2": has("http2"),
         })

@@ -95,7 +95,7 @@ pub enum EntityError {
 pub type CompleteEntityFn<'a> = dyn FnMut(&str, &Value) -> Result<Value, EntityError> + 'a;
 
 /// Top-level lists that Kong knows and the stand-in ignores.
-const OTHER_KINDS: [&str; 10] = [
+const OTHER_KINDS: [&str; 14] = [
     "upstreams",
     "targets",
     "certificates",
@@ -106,6 +106,10 @@ const OTHER_KINDS: [&str; 10] = [
     "key_sets",
     "filter_chains",
     "acls",
+    "basicauth_credentials",
+    "hmacauth_credentials",
+    "jwt_secrets",
+    "oauth2_credentials",
 ];
 
 /// Top-level keys that are not lists of entities.

@@ -4,6 +4,7 @@ mod datastore;
 mod init;
 mod process;
 mod servers;
+mod sockets;
 mod text;
 
 use std::rc::Rc;
@@ -62,6 +63,7 @@ pub fn functions(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
     datastore::register(&module)?;
     init::register(&module)?;
     servers::register(&module)?;
+    sockets::register(&module)?;
     Ok(table)
 }
 

@@ -59,6 +59,7 @@ const SOURCES: &[Source] = &[
         include_str!("prelude/dao_plugins.lua"),
     ),
     ("dao", "=dao", include_str!("prelude/dao.lua")),
+    ("db", "=db", include_str!("prelude/db.lua")),
     (
         "declarative",
         "kong/db/schema/others/declarative_config.lua",
@@ -84,6 +85,12 @@ const SOURCES: &[Source] = &[
         "kong/runloop/plugin_servers/init.lua",
         include_str!("prelude/external.lua"),
     ),
+    (
+        "globalpatches",
+        "=globalpatches",
+        include_str!("prelude/globalpatches.lua"),
+    ),
+    ("http", "=http", include_str!("prelude/http.lua")),
     (
         "inference",
         "=inference",
@@ -131,6 +138,7 @@ const SOURCES: &[Source] = &[
         "=schema_json",
         include_str!("prelude/schema_json.lua"),
     ),
+    ("socket", "=socket", include_str!("prelude/socket.lua")),
     (
         "timerng",
         "resty/timerng/init.lua",

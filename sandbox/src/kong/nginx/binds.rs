@@ -1,13 +1,12 @@
 //! Listening sockets, opened by the master and inherited by its workers.
 
-use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::Duration;
 
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
-
+use super::socket::Socket;
 use super::tls::Tls;
 use crate::kong::conf::Conf;
+use crate::kong::conf::listen::Address;
 use crate::kong::template;
 
 /// Which of Kong's servers answers on a socket.
@@ -29,9 +28,9 @@ pub struct BoundSocket {
     /// The server that answers here.
     pub server: Server,
     /// Its address.
-    pub address: SocketAddr,
+    pub address: Address,
     /// The socket. A reload reuses it if the address stays the same.
-    pub socket: Rc<TcpListener>,
+    pub socket: Rc<Socket>,
     /// Present on a listener with the flag `ssl`.
     pub tls: Option<Tls>,
 }
@@ -39,15 +38,13 @@ pub struct BoundSocket {
 /// A listener that the configuration asks for.
 struct Endpoint {
     server: Server,
-    address: SocketAddr,
+    address: Address,
     tls: Option<Tls>,
 }
 
 /// nginx tries five times to bind its ports, half a second apart.
 const BIND_ATTEMPTS: usize = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// nginx's default.
-const BACKLOG: i32 = 511;
 
 /// Opens every listener of a configuration, and reuses the `inherited` sockets of the previous one.
 /// Passes each error to `report_error`.
@@ -109,7 +106,7 @@ fn configured_endpoints(conf: &Conf) -> Result<Vec<Endpoint>, String> {
     for address in template::listeners(conf) {
         endpoints.push(Endpoint {
             server: Server::Status,
-            address,
+            address: Address::Tcp(address),
             tls: None,
         });
     }
@@ -120,7 +117,7 @@ fn open_endpoint(endpoint: &Endpoint, inherited: &[BoundSocket]) -> Result<Bound
     let address = endpoint.address;
     let socket = match inherited.iter().find(|old| old.address == address) {
         Some(old) => Rc::clone(&old.socket),
-        None => Rc::new(bind(&address).map_err(|error| {
+        None => Rc::new(Socket::bind(address).map_err(|error| {
             let errno = error.raw_os_error().unwrap_or_default();
             format!(
                 "bind() to {address} failed ({errno}: {})",
@@ -136,22 +133,14 @@ fn open_endpoint(endpoint: &Endpoint, inherited: &[BoundSocket]) -> Result<Bound
     })
 }
 
-/// As in nginx, an IPv6 socket takes no IPv4, so that `0.0.0.0` and `[::]` can share a port.
-fn bind(address: &SocketAddr) -> std::io::Result<TcpListener> {
-    if address.is_ipv4() {
-        return TcpListener::bind(address);
+/// Removes the files of Unix sockets, so that the next start can bind them again.
+pub fn remove_socket_files(conf: &Conf) {
+    for endpoint in configured_endpoints(conf).unwrap_or_default() {
+        if let Address::Unix(number) = endpoint.address {
+            // The file may be gone already if its directory was cleaned up.
+            let _ = std::fs::remove_file(number.to_string());
+        }
     }
-    let socket = net::socket_with(
-        AddressFamily::INET6,
-        SocketType::STREAM,
-        SocketFlags::CLOEXEC,
-        None,
-    )?;
-    net::sockopt::set_ipv6_v6only(&socket, true)?;
-    net::sockopt::set_socket_reuseaddr(&socket, true)?;
-    net::bind(&socket, address)?;
-    net::listen(&socket, BACKLOG)?;
-    Ok(socket.into())
 }
 
 /// The operating system's text without Rust's addition.

@@ -14,10 +14,10 @@ use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
 use kctl_net::network::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::socket::Acceptor;
 use super::tls::{Tls, Transport};
 
 /// How long to wait for the first byte of a connection.
@@ -26,7 +26,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Accepts connections until the worker drains.
 #[derive(Debug)]
 pub struct DrainingListener {
-    listener: TcpListener,
+    listener: Acceptor,
     tls: Option<Tls>,
     handshakes: JoinSet<io::Result<(Connection, SocketAddr)>>,
     draining: watch::Receiver<bool>,
@@ -35,7 +35,7 @@ pub struct DrainingListener {
 }
 
 impl DrainingListener {
-    pub fn new(listener: TcpListener, tls: Option<Tls>, draining: watch::Receiver<bool>) -> Self {
+    pub fn new(listener: Acceptor, tls: Option<Tls>, draining: watch::Receiver<bool>) -> Self {
         Self {
             listener,
             tls,
@@ -78,11 +78,11 @@ impl Listener for DrainingListener {
                         return accepted;
                     }
                 }
-                (stream, peer) = Listener::accept(&mut self.listener), if is_open => {
+                (stream, peer) = self.listener.accept(), if is_open => {
                     let idle_guard = Some(IdleGuard::begin(&self.idle_count));
                     let Some(tls) = self.tls.clone() else {
                         let connection = Connection {
-                            stream: Box::new(stream),
+                            stream,
                             transport: Transport::Plain,
                             idle_guard,
                         };

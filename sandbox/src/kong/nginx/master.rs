@@ -81,6 +81,7 @@ pub fn run(
         }
         master.handle_deadlines();
     }
+    binds::remove_socket_files(&master.cycle.conf);
     // The file may be gone already if the prefix was cleaned up.
     let _ = std::fs::remove_file(prefix::pid_file(prefix));
     log::write("notice", "exit");

@@ -12,7 +12,6 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::response::{Html, IntoResponse as _, Response};
 use http::StatusCode;
 use http::request::Parts;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -92,12 +91,10 @@ pub fn start(
     let (jobs, mut inbox) = mpsc::unbounded_channel::<Job>();
     let mut servers = JoinSet::new();
     for bound in listeners {
-        let socket = bound.socket.try_clone()?;
-        socket.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(socket)?;
+        let listener = bound.socket.acceptor()?;
         let context = ListenerContext {
             server: bound.server,
-            local: bound.address,
+            local: listener.local_addr()?,
             jobs: jobs.clone(),
         };
         let app = Router::new().fallback(handle_request).with_state(context);

@@ -11,7 +11,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use crate::kong::conf::Conf;
@@ -80,7 +79,7 @@ impl Tls {
     }
 
     /// Performs the handshake with a client.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<(Io, Transport)> {
+    pub async fn accept(&self, stream: Io) -> io::Result<(Io, Transport)> {
         let stream = TlsAcceptor::from(self.config.clone())
             .accept(stream)
             .await?;

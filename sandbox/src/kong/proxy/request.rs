@@ -33,7 +33,7 @@ pub struct Overrides {
     pub headers: HeaderMap,
     /// Headers to leave out.
     pub cleared: Vec<String>,
-    /// Other values by name: `scheme`, `host`, `port`, `path`, `query`, `method`, `body`.
+    /// Other values by name: `scheme`, `host`, `ip`, `port`, `path`, `query`, `method`, `body`.
     pub values: std::collections::BTreeMap<&'static str, String>,
 }
 
@@ -78,9 +78,9 @@ impl LuaRequest {
         fields.set("headers", headers)?;
 
         if let Some(route_match) = route_match {
-            fields.set("route", json::to_lua(&lua, &route_match.route)?)?;
+            fields.set("matched_route", json::to_lua(&lua, &route_match.route)?)?;
             if !route_match.service.is_null() {
-                fields.set("service", json::to_lua(&lua, &route_match.service)?)?;
+                fields.set("matched_service", json::to_lua(&lua, &route_match.service)?)?;
             }
         }
         let table = node.engine.call("new_request", fields)?;
@@ -94,7 +94,17 @@ impl LuaRequest {
 
     /// Id of the request.
     pub fn id(&self) -> String {
-        self.table.get("request_id").unwrap_or_default()
+        self.text("request_id")
+    }
+
+    /// A field of the table; empty if absent.
+    pub fn text(&self, field: &str) -> String {
+        self.table.get(field).unwrap_or_default()
+    }
+
+    /// Whether the request has come as far as its route.
+    pub fn has_route(&self) -> bool {
+        self.table.contains_key("route").unwrap_or_default()
     }
 
     /// Whether a plugin has answered already.
@@ -153,7 +163,7 @@ impl LuaRequest {
 
     /// Marks the answer as Kong's own, because no upstream answered.
     pub fn mark_upstream_failure(&self) {
-        // Only the metrics read this flag, so a failure to set it is harmless.
+        // Setting a field fails only if Lua has no memory left.
         let _ = self.table.set("failed", true);
     }
 
@@ -246,7 +256,9 @@ impl LuaRequest {
                 .map(|(name, _)| name)
                 .collect();
         }
-        for name in ["scheme", "host", "port", "path", "query", "method", "body"] {
+        for name in [
+            "scheme", "host", "ip", "port", "path", "query", "method", "body",
+        ] {
             if let Ok(Some(value)) = upstream.get::<Option<String>>(name) {
                 overrides.values.insert(name, value);
             }

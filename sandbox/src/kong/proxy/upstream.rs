@@ -1,6 +1,7 @@
 //! Forwards a request to its service, with the changes that plugins made and Kong's headers.
 
-use std::cell::OnceCell;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -63,6 +64,11 @@ const UNRESOLVED: UpstreamError = UpstreamError {
     message: "name resolution failed",
     log_message: Some("DNS resolution failed: dns server error: 3 name error"),
 };
+const NO_ROUTE: UpstreamError = UpstreamError {
+    status: 404,
+    message: "no Route matched with those values",
+    log_message: None,
+};
 const NO_SERVICE: UpstreamError = UpstreamError {
     status: 503,
     message: "no Service found with those values",
@@ -91,29 +97,33 @@ impl Tunnel {
 }
 
 thread_local! {
-    /// One client per worker; a worker has one thread.
-    static CLIENT: OnceCell<reqwest::Client> = const { OnceCell::new() };
+    /// A worker's clients, by the Unix socket that they connect to. A worker has one thread.
+    static CLIENTS: RefCell<BTreeMap<Option<String>, reqwest::Client>> = RefCell::default();
 }
 
-fn client() -> reqwest::Client {
-    CLIENT.with(|cell| {
-        cell.get_or_init(|| {
-            kctl_net::http::direct_client()
-                .redirect(reqwest::redirect::Policy::none())
-                .build()
-                .unwrap_or_default()
-        })
-        .clone()
-    })
+/// The client for a Unix socket, or else for TCP.
+fn client(unix_socket: Option<&str>) -> reqwest::Result<reqwest::Client> {
+    let key = unix_socket.map(str::to_owned);
+    if let Some(client) = CLIENTS.with_borrow(|clients| clients.get(&key).cloned()) {
+        return Ok(client);
+    }
+    let mut builder = kctl_net::http::direct_client().redirect(reqwest::redirect::Policy::none());
+    if let Some(path) = unix_socket {
+        builder = builder.unix_socket(path);
+    }
+    let client = builder.build()?;
+    CLIENTS.with_borrow_mut(|clients| clients.insert(key, client.clone()));
+    Ok(client)
 }
 
 /// Sends the request and returns the upstream's response with a streaming body. If the upstream
 /// switches protocols, also returns the tunnel.
 pub async fn send(
     incoming: Incoming,
-    route_match: &RouteMatch,
+    route_match: Option<&RouteMatch>,
     request: &LuaRequest,
 ) -> Result<(Response, Option<Tunnel>), UpstreamError> {
+    let route_match = route_match.ok_or(NO_ROUTE)?;
     let service = &route_match.service;
     if service.is_null() {
         return Err(NO_SERVICE);
@@ -128,11 +138,12 @@ pub async fn send(
         service["host"].as_str().unwrap_or_default().to_owned(),
     );
     let port = override_or("port", service["port"].as_u64().unwrap_or(80).to_string());
-    let query = override_or(
-        "query",
-        incoming.parts.uri.query().unwrap_or_default().to_owned(),
-    );
-    if host == DELAY_HOST {
+    let query = override_or("query", request.text("query"));
+    let unix_socket = overrides
+        .values
+        .get("ip")
+        .and_then(|ip| ip.strip_prefix("unix:"));
+    if host == DELAY_HOST && unix_socket.is_none() {
         return Ok((respond_after_delay(&query).await, None));
     }
 
@@ -152,7 +163,8 @@ pub async fn send(
 
     let timeout =
         service_timeout(service, "connect_timeout").max(service_timeout(service, "read_timeout"));
-    let sending = client()
+    let sending = client(unix_socket)
+        .map_err(|_| INVALID_RESPONSE)?
         .request(method, &url)
         .headers(headers)
         .body(body)
@@ -314,11 +326,11 @@ fn add_forwarding_headers(
         .and_then(|host| host.to_str().ok())
         .unwrap_or_default();
     let forwarded = [
-        ("x-forwarded-for", incoming.peer.ip().to_string()),
-        ("x-real-ip", incoming.peer.ip().to_string()),
-        ("x-forwarded-proto", incoming.scheme.to_owned()),
+        ("x-forwarded-for", request.text("client_ip")),
+        ("x-real-ip", request.text("client_ip")),
+        ("x-forwarded-proto", request.text("scheme")),
         ("x-forwarded-host", client_host.to_owned()),
-        ("x-forwarded-port", incoming.local.port().to_string()),
+        ("x-forwarded-port", request.text("port")),
         ("x-forwarded-path", incoming.parts.uri.path().to_owned()),
         ("x-kong-request-id", request.id()),
     ];

@@ -16,15 +16,22 @@ local preloaded = {
   ["kong.tools.module"] = "module", ["kong.db.schema.plugin_loader"] = "plugin_loader",
   ["kong.db.dao.plugins"] = "dao_plugins", ["kong.db.schema.others.declarative_config"] = "declarative",
   ["kong.db.declarative"] = "declarative_init", ["kong.cmd.config"] = "cmd_config",
-  ["kong.cmd.utils.migrations"] = "migrations",
-  ["kong.db.schema.typedefs"] = "typedefs", ["kong"] = "init", ["resty.timerng"] = "timerng",
+  ["kong.cmd.utils.migrations"] = "migrations", ["kong.standin.globalpatches"] = "globalpatches",
+  ["kong.db.schema.typedefs"] = "typedefs", ["kong.init"] = "init", ["resty.timerng"] = "timerng",
 }
-for name in string.gmatch([[ages bundled bundled_schemas dao entities entity_checks external inference pdk records request runtime
-  schema schema_json typedef_records validation validators version]], "%S+") do
+for name in string.gmatch([[ages bundled bundled_schemas dao db entities entity_checks external inference pdk records
+  request runtime schema schema_json typedef_records validation validators version]], "%S+") do
   preloaded["kong.standin." .. name] = name
 end
 for module, source in pairs(preloaded) do
   package.preload[module] = function(name) return load_source(source)(name) end
+end
+-- A `kong.lua` on the configured path comes before Kong's own module. A `kong/init.lua` there belongs
+-- to a real Kong, which cannot run here.
+package.preload["kong"] = function(name)
+  local file = package.searchpath(name, options.user_path)
+  if file and file:find("kong%.lua$") then return assert(loadfile(file))(name) end
+  return require "kong.init"
 end
 
 local modules = load_source("modules")(host, user_path, bundled, load_source("provided")())
@@ -41,13 +48,16 @@ if host.version_num < 3000000 then
   package.preload["kong.plugins.base_plugin"] = load_source("base_plugin")
 end
 package.preload["kong.pdk.tracing"] = function() return modules.proxy("kong.tracing") end
+-- The balancer gives a target its `ip`. Here the proxy resolves names when it connects.
+package.preload["kong.runloop.balancer"] = function(name)
+  return rawset(modules.proxy(name), "execute", function() return true end)
+end
+modules.builtin["resty.http"] = function() return load_source("http")(modules) end
 table.insert(package.loaders, 2, modules.searcher)
 
 _G.ngx = load_source("ngx")()
 package.preload["ngx"] = nil
--- Sockets accept every call in the command line. In nginx they fail here, because they need a request.
-_G.ngx.socket = host.in_cli and modules.proxy("ngx.socket") or setmetatable({}, { __index = function(_, name)
-  return function() error("no request found", 2) end
-end })
+-- Sockets accept every call in the command line.
+_G.ngx.socket = host.in_cli and modules.proxy("ngx.socket") or load_source("socket")()
 
 return function(name) return load_source(name) end

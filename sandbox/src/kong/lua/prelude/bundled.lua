@@ -64,7 +64,6 @@ end
 local handlers = {}
 
 handlers["key-auth"] = function(handler)
-  local host = require "kong.standin.host"
   local function key_of(conf)
     for _, name in ipairs(conf.key_names) do
       local key = conf.key_in_header and kong.request.get_header(name)
@@ -78,9 +77,9 @@ handlers["key-auth"] = function(handler)
   function handler:access(conf)
     local key = key_of(conf)
     if not key then return refuse("No API key found in request") end
-    local credential = host.db_find("keyauth_credentials", "key", key)
+    local credential = kong.db.keyauth_credentials:select_by_key(key)
     if not credential then return refuse("Unauthorized") end
-    kong.client.authenticate(host.db_select("consumers", credential.consumer.id), credential)
+    kong.client.authenticate(kong.db.consumers:select(credential.consumer), credential)
   end
 end
 
@@ -122,7 +121,8 @@ handlers["correlation-id"] = function(handler)
     kong.ctx.plugin.id = id
   end
   function handler:header_filter(conf)
-    if conf.echo_downstream then kong.response.set_header(conf.header_name, kong.ctx.plugin.id) end
+    local id = kong.ctx.plugin.id
+    if conf.echo_downstream and id then kong.response.set_header(conf.header_name, id) end
   end
 end
 

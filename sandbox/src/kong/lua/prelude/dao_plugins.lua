@@ -44,7 +44,7 @@ local function is_list(value)
 end
 
 --@230
-local function load_daos(plugin, strategy)
+local function load_daos(self, plugin)
   local ok, daos = load_module_if_exists("kong.plugins." .. plugin .. ".daos")
   if not ok then
     return true
@@ -57,8 +57,9 @@ local function load_daos(plugin, strategy)
     local valid, err = schema_of.check_entity(definition)
     if not valid then
       return nil, "schema of custom plugin entity '" .. plugin .. "." .. tostring(name) .. "' is invalid: ["
-        .. strategy .. "] " .. err
+        .. self.strategy .. "] " .. err
     end
+    table.insert(self.entity_kinds, name)
 --@258
     host.log("debug", "[lua] plugins.lua:258: loader_fn(): Loading custom plugin entity: '"
       .. plugin .. "." .. tostring(name) .. "'")
@@ -79,7 +80,7 @@ local function load_plugin(self, plugin)
   if not schema then
     return nil, err
   end
-  ok, err = load_daos(plugin, self.strategy)
+  ok, err = load_daos(self, plugin)
   if not ok then
     return nil, err
   end
@@ -125,7 +126,8 @@ end
 
 -- A loader for one datastore strategy: "postgres" or "off".
 function M.new(strategy)
-  return { strategy = strategy, handlers = {}, schemas = {}, load_plugin_schemas = M.load_plugin_schemas }
+  return { strategy = strategy, handlers = {}, schemas = {}, entity_kinds = {},
+    load_plugin_schemas = M.load_plugin_schemas }
 end
 
 return M

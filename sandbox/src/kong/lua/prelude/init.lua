@@ -3,8 +3,10 @@ local host = require "kong.standin.host"
 local dao_plugins = require "kong.db.dao.plugins"
 local migrations = require "kong.cmd.utils.migrations"
 local runtime = require "kong.standin.runtime"
+require "kong.standin.globalpatches"
 
 local Kong = {}
+for phase, run in pairs(runtime.phases) do Kong[phase] = run end
 
 --@640
 function Kong.init()

@@ -259,7 +259,7 @@ ngx.var = setmetatable({}, {
 -- Ends the request with the answer so far; the coroutine is never resumed.
 local function finish(status)
   local current = request.get()
-  if status and status >= 200 then current.status = status end
+  if status and status >= 200 and not ngx.headers_sent then current.status = status end
   current.exited = true
   if current.can_yield then coroutine.yield("exit") end
 end
@@ -295,11 +295,12 @@ end
 ngx.exec = function() error("API disabled in the context of access_by_lua*", 2) end
 ngx.send_headers = function() return 1 end
 ngx.on_abort = function() return 1 end
-ngx.is_subrequest, ngx.headers_sent = false, false
+ngx.is_subrequest = false
 
 setmetatable(ngx, {
   __index = function(_, key)
     if key == "status" then return request.get().status or 0 end
+    if key == "headers_sent" then return request.current ~= nil and request.current.said ~= nil end
     return nil
   end,
   __newindex = function(self, key, value)
@@ -330,7 +331,6 @@ ngx.re = {
 local function absent(name)
   return function() error(name .. " is not part of the stand-in", 2) end
 end
-local function offline() return nil, "the stand-in opens no sockets" end
 for _, name in ipairs { "crc32_long", "crc32_short", "sha1_bin", "hmac_sha1", "parse_http_time", "run_worker_thread" } do
   ngx[name] = absent("ngx." .. name)
 end
@@ -338,7 +338,6 @@ for _, name in ipairs { "init_body", "append_body", "finish_body", "set_body_fil
   ngx.req[name] = absent("ngx.req." .. name)
 end
 ngx.location = { capture = absent("ngx.location.capture"), capture_multi = absent("ngx.location.capture_multi") }
-ngx.socket = { tcp = offline, udp = offline, stream = offline, connect = offline }
 ngx.resp = { get_headers = function()
   local out = {}
   for key, header in pairs(request.get().resp_headers) do

@@ -4,8 +4,20 @@ local request = require "kong.standin.request"
 
 local M = {}
 
+local INSPECT_DEPTH = 4
+
 local function first(values) return values and values[1] or nil end
 local function lower(name) return (tostring(name):lower():gsub("_", "-")) end
+
+-- A value as `kong.log.inspect` shows it. `depth` limits the nesting, because a table may contain itself.
+local function inspect(value, depth)
+  if type(value) == "string" then return string.format("%q", value) end
+  if type(value) ~= "table" or depth == 0 then return tostring(value) end
+  local fields = {}
+  for key, item in next, value do table.insert(fields, tostring(key) .. " = " .. inspect(item, depth - 1)) end
+  table.sort(fields)
+  return "{ " .. table.concat(fields, ", ") .. " }"
+end
 
 local function logger(namespace)
   local function emit(level, depth, ...)
@@ -24,7 +36,12 @@ local function logger(namespace)
     crit = "crit", alert = "alert", emerg = "emerg" } do
     log[name] = function(...) emit(level, 3, ...) end
   end
-  log.inspect = setmetatable({ on = function() end, off = function() end }, { __call = function() end })
+  log.inspect = setmetatable({ on = function() end, off = function() end }, { __call = function(_, ...)
+    if not request.current then return end
+    local parts = {}
+    for index = 1, select("#", ...) do parts[index] = inspect(select(index, ...), INSPECT_DEPTH) end
+    emit("notice", 3, table.concat(parts, " "))
+  end })
   log.set_serialize_value = function() end
   log.deprecation = setmetatable({}, { __call = function() end })
   log.new = function(name) return logger(name) end
@@ -33,7 +50,8 @@ local function logger(namespace)
     local r = request.get()
     return { request = { method = r.method, uri = r.path, headers = ngx.req.get_headers(), querystring = {} },
       response = { status = r.status, headers = {} }, client_ip = r.client_ip, started_at = r.start_time * 1000,
-      service = r.service, route = r.route, consumer = r.consumer, latencies = { kong = 0, proxy = 0, request = 0 } }
+      service = r.service, route = r.route, consumer = r.ctx.authenticated_consumer,
+      latencies = { kong = 0, proxy = 0, request = 0 } }
   end
   return setmetatable(log, { __call = function(_, ...) emit("notice", 3, ...) end })
 end
@@ -41,8 +59,8 @@ M.logger = logger
 
 local function args_of(r) return ngx.decode_args(r.query) end
 
-local function parse_body(r)
-  local kind = first(r.headers["content-type"]) or ""
+local function parse_body(r, mimetype)
+  local kind = mimetype or first(r.headers["content-type"]) or ""
   if kind:find("application/json", 1, true) then
     local ok, value = pcall(host.json_decode, r.body)
     if not ok then return nil, "invalid json body" end
@@ -51,6 +69,29 @@ local function parse_body(r)
     return ngx.decode_args(r.body), nil, "application/x-www-form-urlencoded"
   end
   return nil, "unsupported content type '" .. kind .. "'"
+end
+
+-- Kong rejects a header without a value. The error names the line of the plugin.
+local function check_header(name, value)
+  if value == nil and request.current then
+    local expected = "array of string, string, number or boolean"
+    error(string.format("invalid header value for %q: got nil, expected %s", tostring(name), expected), 3)
+  end
+end
+
+-- Later plugins see the header as if the client had sent it.
+local function set_upstream_header(name, value)
+  local r = request.get()
+  check_header(name, value)
+  local values = type(value) == "table" and { unpack(value) } or { tostring(value) }
+  r.upstream.headers[lower(name)] = values
+  r.headers[lower(name)] = values
+end
+
+local function set_upstream_body(body)
+  local r = request.get()
+  r.upstream.body = body
+  r.body = body
 end
 
 local function exit(status, body, headers)
@@ -110,7 +151,8 @@ function M.new(configuration)
     get_query = function() return args_of(request.get()) end,
     get_header = function(name) return first(request.get().headers[lower(name)]) end,
     get_headers = function() return ngx.req.get_headers() end,
-    get_raw_body = function() return request.get().body end, get_body = function() return parse_body(request.get()) end,
+    get_raw_body = function() return request.get().body end,
+    get_body = function(mimetype) return parse_body(request.get(), mimetype) end,
     get_start_time = function() return math.floor(request.get().start_time * 1000) end,
     get_uri_captures = function() return { named = {}, unnamed = {} } end,
   }
@@ -119,14 +161,14 @@ function M.new(configuration)
     get_forwarded_ip = function() return request.get().client_ip end,
     get_port = function() return request.get().client_port end,
     get_forwarded_port = function() return request.get().client_port end,
-    get_consumer = function() return request.get().consumer end,
-    get_credential = function() return request.get().credential end,
+    get_consumer = function() return request.get().ctx.authenticated_consumer end,
+    get_credential = function() return request.get().ctx.authenticated_credential end,
     get_protocol = function() return request.get().scheme end,
     authenticate = function(consumer, credential)
       local r = request.get()
-      r.consumer, r.credential = consumer, credential
+      r.ctx.authenticated_consumer, r.ctx.authenticated_credential = consumer, credential
     end,
-    load_consumer = function(id) return host.db_select("consumers", id) end,
+    load_consumer = function(id) return kong.db.consumers:select({ id = id }) end,
   }
   kong.router = {
     get_route = function() return request.get().route end, get_service = function() return request.get().service end,
@@ -141,25 +183,29 @@ function M.new(configuration)
       set_raw_query = function(value) upstream().query = value end,
       set_query = function(args) upstream().query = ngx.encode_args(args) end,
       set_method = function(value) upstream().method = value end,
-      set_header = function(name, value)
-        upstream().headers[lower(name)] = type(value) == "table" and value or { tostring(value) }
-      end,
+      set_header = set_upstream_header,
       add_header = function(name, value)
-        local headers = upstream().headers
-        headers[lower(name)] = headers[lower(name)] or {}
-        table.insert(headers[lower(name)], tostring(value))
+        local values = request.get().headers[lower(name)] or {}
+        check_header(name, value)
+        table.insert(values, tostring(value))
+        set_upstream_header(name, values)
       end,
       clear_header = function(name)
+        request.get().headers[lower(name)] = nil
         upstream().headers[lower(name)] = nil
         upstream().cleared[lower(name)] = true
       end,
       set_headers = function(headers)
-        for name, value in pairs(headers) do
-          upstream().headers[lower(name)] = type(value) == "table" and value or { tostring(value) }
-        end
+        for name, value in pairs(headers) do set_upstream_header(name, value) end
       end,
-      set_raw_body = function(body) upstream().body = body end,
-      set_body = function(args) upstream().body = host.json_encode(args) return true end,
+      set_raw_body = set_upstream_body,
+      set_body = function(args, mimetype)
+        local kind = mimetype or first(request.get().headers["content-type"]) or "application/json"
+        local is_form = kind:find("application/x-www-form-urlencoded", 1, true)
+        set_upstream_body(is_form and ngx.encode_args(args) or host.json_encode(args))
+        set_upstream_header("content-type", kind)
+        return true
+      end,
       disable_tls = function() end, enable_buffering = function() end,
     },
     response = {
@@ -186,9 +232,16 @@ function M.new(configuration)
       end
       return out
     end,
-    get_source = function() return request.get().source or "service" end,
-    set_header = function(name, value) ngx.set_response_header(request.get(), name, value) end,
+    get_source = function()
+      local r = request.get()
+      return r.source or ((r.failed or r.internal_error) and "error" or "service")
+    end,
+    set_header = function(name, value)
+      check_header(name, value)
+      ngx.set_response_header(request.get(), name, value)
+    end,
     add_header = function(name, value)
+      check_header(name, value)
       local entry = request.get().resp_headers[lower(name)]
       if entry then table.insert(entry.values, tostring(value))
       else ngx.set_response_header(request.get(), name, value) end

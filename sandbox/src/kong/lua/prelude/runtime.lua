@@ -2,6 +2,8 @@
 local host = require "kong.standin.host"
 local request = require "kong.standin.request"
 local dao = require "kong.standin.dao"
+local db = require "kong.standin.db"
+local pdk = require "kong.standin.pdk"
 local version_of = require("kong.standin.version").clean
 
 local M = {}
@@ -9,30 +11,32 @@ local M = {}
 local state = { handlers = {}, names = {}, iterator = {} }
 
 function M.setup_pdk(config)
-  _G.kong = require("kong.standin.pdk").new(config.kong)
+  _G.kong = pdk.new(config.kong)
   package.loaded["kong.globalpatches"] = true
 end
 
--- `kong.db` as the master's init phase offers it: DAOs that read the datastore.
+-- Whether Kong calls plugin `a` before plugin `b`.
+local function runs_before(a, b)
+  if a.handler.PRIORITY == b.handler.PRIORITY then return a.name > b.name end
+  return (a.handler.PRIORITY or 0) > (b.handler.PRIORITY or 0)
+end
+
+local function get_handlers()
+  local plugins = {}
+  for name, handler in pairs(state.handlers) do table.insert(plugins, { name = name, handler = handler }) end
+  table.sort(plugins, runs_before)
+  return plugins
+end
+
 function M.setup_db()
-  local function dao(entity)
-    return {
-      select = function(_, key) return host.db_select(entity, type(key) == "table" and key.id or key) end,
-      each = function() return next, host.db_list(entity), nil end,
-      page = function() return host.db_list(entity) end,
-    }
-  end
-  _G.kong.db = setmetatable({ strategy = _G.kong.configuration.database }, { __index = function(self, entity)
-    if type(entity) ~= "string" then return nil end
-    local made = dao(entity)
-    rawset(self, entity, made)
-    return made
-  end })
+  _G.kong.db = db.new(_G.kong.configuration.database)
+  _G.kong.db.plugins.get_handlers = get_handlers
 end
 
 function M.setup_plugins(loader, names)
   state.handlers, state.names = loader.handlers, names
   dao.load(loader.schemas)
+  for _, kind in ipairs(loader.entity_kinds) do db.add_dao(_G.kong.db, kind) end
 end
 
 -- Name, version and priority of every loaded plugin, in the order of `plugins`.
@@ -69,9 +73,7 @@ end
 function M.init_worker()
   local kong = _G.kong
   package.loaders[3] = search_as_worker
-  kong.timer = { at = function(_, ...) return ngx.timer.at(...) end, every = function(_, ...) return ngx.timer.every(...) end,
-    named_at = function(_, _, ...) return ngx.timer.at(...) end,
-    named_every = function(_, _, ...) return ngx.timer.every(...) end }
+  kong.timer = _G.timerng
   local cached = {}
   local cache = {
     get = function(_, key, _, callback, ...)
@@ -94,7 +96,10 @@ function M.init_worker()
   for _, name in ipairs(state.names) do
     local handler = state.handlers[name]
     if handler and type(handler.init_worker) == "function" then
+      local kongs_log = kong.log
+      kong.log = pdk.logger(name)
       local ok, err = pcall(handler.init_worker, handler)
+      kong.log = kongs_log
       if not ok and not failed then
         failed = 'failed to execute the "init_worker" handler for plugin "' .. name .. '": ' .. tostring(err)
       end
@@ -103,22 +108,13 @@ function M.init_worker()
   return failed
 end
 
-local function without_nulls(value)
-  if type(value) ~= "table" then return value end
-  local out = {}
-  for key, item in pairs(value) do
-    if item ~= host.null then out[key] = without_nulls(item) end
-  end
-  return out
-end
-
 -- Replaces the plugins iterator by one over `rows`, the rows of the datastore's plugins table.
 function M.build_iterator(rows)
   local entries, used = {}, {}
   for _, row in ipairs(dao.read_all("plugins", rows)) do
     local handler = state.handlers[row.name]
     if handler and row.enabled ~= false then
-      local config = without_nulls(type(row.config) == "table" and row.config or {})
+      local config = db.without_nulls(type(row.config) == "table" and row.config or {})
       config.__plugin_id = row.id
       used[row.name] = true
       entries[#entries + 1] = { name = row.name, handler = handler, config = config, id = row.id,
@@ -128,8 +124,7 @@ function M.build_iterator(rows)
     end
   end
   table.sort(entries, function(a, b)
-    if a.handler.PRIORITY ~= b.handler.PRIORITY then return a.handler.PRIORITY > b.handler.PRIORITY end
-    if a.name ~= b.name then return a.name > b.name end
+    if a.name ~= b.name then return runs_before(a, b) end
     return a.id < b.id
   end)
   state.iterator = entries
@@ -167,10 +162,11 @@ end
 -- The most specific entry of each plugin for the request.
 local function in_scope(r)
   local best, order = {}, {}
+  local consumer = r.ctx.authenticated_consumer
   for _, entry in ipairs(r.iterator) do
     local fits = (not entry.route or (r.route and entry.route == r.route.id))
       and (not entry.service or (r.service and entry.service == r.service.id))
-      and (not entry.consumer or (r.consumer and entry.consumer == r.consumer.id))
+      and (not entry.consumer or (consumer and entry.consumer == consumer.id))
     if fits then
       local weight = (entry.consumer and 4 or 0) + (entry.route and 2 or 0) + (entry.service and 1 or 0)
       if not best[entry.name] then order[#order + 1] = entry.name end
@@ -198,8 +194,8 @@ end
 
 local function enter(r, entry)
   request.current = r
-  r.plugin_ctxs[entry.id] = r.plugin_ctxs[entry.id] or {}
-  r.plugin_ctx, r.plugin_id, r.plugin_name = r.plugin_ctxs[entry.id], entry.id, entry.name
+  r.plugin_ctxs[entry.name] = r.plugin_ctxs[entry.name] or {}
+  r.plugin_ctx, r.plugin_id, r.plugin_name = r.plugin_ctxs[entry.name], entry.id, entry.name
 end
 
 local function wants(entry, phase)
@@ -207,89 +203,150 @@ local function wants(entry, phase)
   return type(method) == "function" and method or nil
 end
 
--- rewrite, certificate and access; runs in a coroutine that yields "sleep" and "exit".
-function M.access(r)
-  r.can_yield = true
+-- Kong's side of each phase ----------------------------------------------------------------------
+
+-- These become the functions of the global `Kong`. They work on the current request.
+M.phases = {}
+
+-- Calls the plugins in a phase in which they may answer.
+local function run_until_answered(r)
   local done = {}
-  local again = true
-  while again do
-    again = false
-    local consumer = r.consumer
+  repeat
+    -- A plugin that finds the consumer brings that consumer's configurations into scope.
+    local consumer = r.ctx.authenticated_consumer
     for entry in in_scope(r) do
-      if not done[entry.name] then
-        for _, phase in ipairs { "rewrite", "access" } do
-          local method = wants(entry, phase)
-          if method and not (phase == "rewrite" and (entry.route or entry.service)) then
-            r.phase = phase
-            enter(r, entry)
-            local ok, err = pcall(method, entry.handler, entry.config)
-            if not ok then
-              host.log("error", "*5 [kong] init.lua:406 [" .. entry.name .. "] " .. tostring(err) .. host.request_tail(r))
-              r.status, r.response_body, r.exited = 500, nil, true
-              r.internal_error = true
-              return
-            end
-          end
+      local method = not done[entry.name] and wants(entry, r.phase)
+      done[entry.name] = true
+      if method then
+        enter(r, entry)
+        local ok, err = pcall(method, entry.handler, entry.config)
+        if not ok then
+          host.log("error", "*5 [kong] init.lua:406 [" .. entry.name .. "] " .. tostring(err) .. host.request_tail(r))
+          r.status, r.response_body, r.internal_error = 500, nil, true
         end
-        done[entry.name] = true
-        if r.consumer ~= consumer then again = true break end
+        if not ok or ngx.headers_sent then r.exited = true return end
+        if r.ctx.authenticated_consumer ~= consumer then break end
       end
     end
-  end
-  r.can_yield = false
+  until r.ctx.authenticated_consumer == consumer
 end
 
--- header_filter; an error here breaks the connection, as in nginx. Returns the error.
-function M.header_filter(r)
-  r.phase, r.can_yield = "header_filter", false
+function M.phases.rewrite()
+  local r = request.get()
+  -- Kong knows the connection only through nginx's variables.
+  r.scheme = ngx.var.scheme
+  r.port = tonumber(ngx.var.server_port)
+  r.client_ip = ngx.var.remote_addr
+  r.client_port = tonumber(ngx.var.remote_port)
+  run_until_answered(r)
+end
+
+-- Answers a plain request for a route that accepts only HTTPS.
+local function enforce_https(r)
+  local accepts = {}
+  for _, protocol in ipairs(r.route.protocols or {}) do accepts[protocol] = true end
+  if r.scheme == "https" or accepts.http or not accepts.https then return end
+  local status = r.route.https_redirect_status_code or 426
+  if status == 426 then return kong.response.error(status, "Please use HTTPS protocol") end
+  return kong.response.exit(status, nil, { Location = "https://" .. r.host .. ngx.var.request_uri })
+end
+
+local function balance(r)
+  local target = {
+    scheme = r.upstream.scheme or r.service.protocol,
+    host = r.upstream.host or r.service.host,
+    port = r.upstream.port or r.service.port,
+  }
+  require("kong.runloop.balancer").execute(target, r.ctx)
+  r.upstream.ip = target.ip
+end
+
+-- Without a route or a service, the proxy answers with an error afterwards.
+function M.phases.access()
+  local r = request.get()
+  if not r.matched_route then return end
+  r.route = db.without_nulls(r.matched_route)
+  r.service = db.without_nulls(r.matched_service)
+  r.ctx.route, r.ctx.service = r.route, r.service
+  enforce_https(r)
+  run_until_answered(r)
+  if r.service and not r.exited then balance(r) end
+end
+
+function M.phases.header_filter()
+  local r = request.get()
   for entry in in_scope(r) do
     local method = wants(entry, "header_filter")
     if method then
       enter(r, entry)
       local ok, err = xpcall(method, traced, entry.handler, entry.config)
-      if not ok then request.current = nil return tostring(err) end
+      if not ok then r.header_filter_error = tostring(err) return end
     end
   end
+end
+
+for _, phase in ipairs { "response", "body_filter", "log" } do
+  M.phases[phase] = function()
+    local r = request.get()
+    for entry in in_scope(r) do
+      local method = wants(entry, phase)
+      if method then
+        enter(r, entry)
+        unguarded(r, entry, method)
+      end
+      -- nginx shows a chunk that a plugin has dropped as empty.
+      if r.arg then r.arg[1] = r.arg[1] or "" end
+    end
+  end
+end
+
+-- nginx's side of each phase, which the proxy calls ----------------------------------------------
+
+-- Like nginx, it calls the global `Kong`, which is whatever `require "kong"` has returned.
+local function run_phase(r, phase)
+  request.current = r
+  r.phase = phase
+  r.can_yield = phase == "rewrite" or phase == "access"
+  _G.Kong[phase]()
   request.current = nil
+end
+
+-- rewrite and access; runs in a coroutine that yields "sleep" and "exit".
+function M.access(r)
+  run_phase(r, "rewrite")
+  if not r.exited then run_phase(r, "access") end
+end
+
+-- An error here breaks the connection, as in nginx. Returns the error.
+function M.header_filter(r)
+  run_phase(r, "header_filter")
+  return r.header_filter_error
 end
 
 function M.needs_body(r)
   for entry in in_scope(r) do
     if wants(entry, "body_filter") or wants(entry, "response") then return true end
   end
-  return false
+  -- A plugin may have replaced the whole answer in header_filter.
+  return r.exited == true
 end
 
 -- response and body_filter over a whole body; returns the body to send.
 function M.body_filter(r, body)
-  r.response_body = body
-  for _, phase in ipairs { "response", "body_filter" } do
-    r.phase = phase
-    for entry in in_scope(r) do
-      local method = wants(entry, phase)
-      if method then
-        r.arg = phase == "body_filter" and { body, true } or nil
-        enter(r, entry)
-        unguarded(r, entry, method)
-        if r.arg then body = r.arg[1] or "" end
-      end
-    end
-  end
-  r.arg, request.current = nil, nil
+  r.response_body = r.response_body or body
+  if not (r.exited or r.failed) then run_phase(r, "response") end
+  r.arg = { r.response_body, true }
+  run_phase(r, "body_filter")
+  body = r.arg[1]
+  r.arg = nil
   return body
 end
 
 function M.log(r)
-  r.phase, r.can_yield = "log", false
-  for entry in in_scope(r) do
-    local method = wants(entry, "log")
-    if method then
-      enter(r, entry)
-      unguarded(r, entry, method)
-    end
-  end
-  request.current = nil
+  run_phase(r, "log")
 end
+
+-- The Admin API ----------------------------------------------------------------------------------
 
 -- Loads the Admin API routes of plugins (`api.lua`). Throws errors, as Kong does when it loads `kong.api`.
 function M.load_api()

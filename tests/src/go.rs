@@ -33,7 +33,7 @@ word_enum! {
         Good = "",
         /// It exits before it listens.
         NoStart = "nostart",
-        /// It panics on every request.
+        /// It panics on every request with the header `x-key`, which a rehearsal does not send.
         Panic = "panic",
         /// It panics on every 50th request.
         PanicSome = "panic-some",

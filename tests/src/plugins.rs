@@ -60,6 +60,19 @@ pub fn with_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf 
     )
 }
 
+/// Like [`with_code`], but the Kong of a rehearsal skips `code`. So a harmful release reaches a
+/// node, where the checks on live traffic must find it.
+pub fn with_live_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf {
+    // Only the Kong of a rehearsal listens on a Unix socket.
+    let is_live = "(kong.configuration.proxy_listeners[1] or {}).ip ~= 'unix'";
+    with_code(
+        root,
+        name,
+        version,
+        &format!("if {is_live} then {code} end"),
+    )
+}
+
 /// The files of a plugin that [`write`] wrote below `source_dir`, as they must be on a node.
 pub fn files(source_dir: &Path, name: &str) -> crate::node_invariants::Files {
     let dir = source_dir.join("kong/plugins").join(name);

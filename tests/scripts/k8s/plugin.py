@@ -11,8 +11,12 @@ import traffic
 from commands import attempt, check, eventually, query, run, say
 from gateway import Release, name
 
-# Kong loads it, but it throws in every request.
-THROWS = "function Handler:access(conf) return conf.missing.field end\n"
+# Kong loads it, but it throws in every request. It passes the rehearsal, whose Kong listens on a Unix socket.
+THROWS = (
+    "if (kong.configuration.proxy_listeners[1] or {}).ip ~= 'unix' then\n"
+    "  function Handler:access(conf) return conf.missing.field end\n"
+    "end\n"
+)
 # Kong 3.8 moved this module.
 NEEDS_FORMER_KONG = 'require "kong.tracing.propagation"\n'
 

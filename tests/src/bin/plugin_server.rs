@@ -113,7 +113,9 @@ fn answer(mut stream: &UnixStream, panics_every: Option<u64>) -> io::Result<()> 
     let request: Value = serde_json::from_str(&line)?;
 
     let number = REQUESTS.fetch_add(1, Ordering::Relaxed) + 1;
-    if panics_every.is_some_and(|requests| number.is_multiple_of(requests)) {
+    // The requests of a rehearsal have no key, so only the clients of a test cause a panic.
+    let is_from_client = !request["headers"]["x-key"].is_null();
+    if is_from_client && panics_every.is_some_and(|requests| number.is_multiple_of(requests)) {
         // The output and exit code of a panic in Go.
         eprintln!(
             "panic: the plugin fails\n\n\

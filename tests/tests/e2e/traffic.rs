@@ -19,9 +19,9 @@ use serde_json::Value;
 
 const PLUGIN: &str = "moody";
 
-/// Installs a release of the plugin whose handler contains `code`.
+/// Installs a release of the plugin whose handler contains `code`, except in a rehearsal.
 fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> KctlOutput {
-    let path = plugins::with_code(cluster.temp(), PLUGIN, version, code);
+    let path = plugins::with_live_code(cluster.temp(), PLUGIN, version, code);
     cluster.kctl(
         &[
             &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],

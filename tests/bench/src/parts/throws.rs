@@ -1,4 +1,4 @@
-//! For how long clients get errors when an upgrade brings a plugin that throws on every request.
+//! For how long clients get errors when an upgrade brings a plugin that throws for each of them.
 
 use kctl_tests::clients::Clients;
 use kctl_tests::kong_nodes::{use_on_route_to, wait_until_served};
@@ -11,8 +11,11 @@ use crate::harness::{self, RealKong};
 
 const NAME: &str = "moody";
 const WORKING_VERSION: &str = "1.0.0";
-/// Loads without an error, but throws in each request, because `conf.limits` is nil.
-const THROWING_CODE: &str = "function Handler:access(conf) return conf.limits.minute end";
+/// Loads without an error, but throws for each client, because `conf.limits` is nil. The requests
+/// of a rehearsal have no key, so the release reaches a node.
+const THROWING_CODE: &str = "function Handler:access(conf)
+  if kong.request.get_query_arg('key') then return conf.limits.minute end
+end";
 
 /// Measures `rounds` of such an upgrade, on a real Kong with its Postgres server or on the
 /// stand-in.
@@ -30,7 +33,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     for round in 0..rounds {
         // kctl notices the errors and rolls the upgrade back.
         let broken_plugin =
-            plugins::with_code(cluster.temp(), NAME, &format!("2.{round}.0"), THROWING_CODE);
+            plugins::with_live_code(cluster.temp(), NAME, &format!("2.{round}.0"), THROWING_CODE);
         cluster.install(&broken_plugin).fails_with("PLUGIN_THROWS");
         wait_until_served(&cluster.nodes(), Some(WORKING_VERSION));
 

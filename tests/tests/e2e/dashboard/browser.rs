@@ -236,7 +236,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     let throwing_code = "function Handler:access(conf) return conf.limits.minute end";
     let id = start_install(
         &cluster,
-        &plugins::with_code(cluster.temp(), "moody", "2.0.0", throwing_code),
+        &plugins::with_live_code(cluster.temp(), "moody", "2.0.0", throwing_code),
         &["--on-failure", "pause"],
     );
     browser.open_path(&format!("/operations/{id}"));

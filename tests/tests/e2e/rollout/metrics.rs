@@ -184,7 +184,7 @@ fn errors_and_rollbacks_are_counted() {
     let throwing_code = "function Handler:access(conf) return conf.limits.minute end";
     install(
         &cluster,
-        &plugins::with_code(cluster.temp(), "moody", "3.0.0", throwing_code),
+        &plugins::with_live_code(cluster.temp(), "moody", "3.0.0", throwing_code),
         &[],
     )
     .ok();

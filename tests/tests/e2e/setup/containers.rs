@@ -123,7 +123,7 @@ fn install_upgrade_rollback_and_removal_keep_the_same_kong_master() {
 
     // Only the pod has traffic, so only its standard error can show the errors.
     let clients = Clients::start(std::slice::from_ref(&pod.node));
-    let output = cluster.install(&plugins::with_code(
+    let output = cluster.install(&plugins::with_live_code(
         cluster.temp(),
         "moody",
         "3.0.0",
@@ -225,7 +225,7 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
 
     // The agent sees Lua errors although the log is only a link to standard error.
     let _clients = Clients::start(std::slice::from_ref(&pod.node));
-    let output = cluster.install(&plugins::with_code(
+    let output = cluster.install(&plugins::with_live_code(
         cluster.temp(),
         "moody",
         "2.0.0",

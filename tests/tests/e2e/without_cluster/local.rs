@@ -136,7 +136,7 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
         ("2.0.0", THROWS, "PLUGIN_THROWS"),
         ("3.0.0", RESPONDS_500, "ERRORS_ROSE"),
     ] {
-        let output = local_kong.install(&plugins::with_code(
+        let output = local_kong.install(&plugins::with_live_code(
             local_kong.temp(),
             "moody",
             version,
@@ -237,7 +237,7 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
 
     // Kill a harmful upgrade. The next command rolls it back.
     let clients = start_traffic(&local_kong);
-    let bad_release = plugins::with_code(local_kong.temp(), "moody", "2.0.0", THROWS);
+    let bad_release = plugins::with_live_code(local_kong.temp(), "moody", "2.0.0", THROWS);
     // `kill_when_logged` needs a command that writes to standard output. After a rollback, kctl
     // does that only with `-o json`.
     kill_when_logged(
@@ -272,7 +272,7 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
 fn ctrl_c_lets_a_harmful_release_roll_back() {
     let local_kong = start_with_plugin(RESPONDS_200);
     let _clients = start_traffic(&local_kong);
-    let bad_release = plugins::with_code(local_kong.temp(), "moody", "2.0.0", RESPONDS_500);
+    let bad_release = plugins::with_live_code(local_kong.temp(), "moody", "2.0.0", RESPONDS_500);
     let child = spawn_until_logged(
         &local_kong,
         &["plugin", "install", bad_release.to_str().unwrap()],
@@ -347,7 +347,7 @@ fn status_shows_errors_from_before_the_command() {
         .kctl(&[
             "plugin",
             "install",
-            plugins::with_code(local_kong.temp(), "moody", "2.0.0", THROWS)
+            plugins::with_live_code(local_kong.temp(), "moody", "2.0.0", THROWS)
                 .to_str()
                 .unwrap(),
             "--no-traffic-check",

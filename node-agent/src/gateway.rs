@@ -49,11 +49,13 @@ use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
+use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
 use kctl_shared::spec::{
     Entity, Failure, KongFacts, KongLibraries, LatePlane, PreflightCheck, Purpose, StepWord,
 };
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
+use tokio_util::sync::CancellationToken;
 
 pub use crate::wanted::WantedPlugins;
 pub use admin_api::Credentials;
@@ -248,6 +250,18 @@ pub struct ConfigCheck {
     pub goes_back: bool,
 }
 
+/// The upgrades that a preflight rehearses.
+#[derive(Clone, Copy, Debug)]
+pub struct Rehearsal<'a> {
+    /// The list with the former releases.
+    pub before: &'a WantedPlugins,
+    pub tasks: &'a BTreeMap<PluginName, RehearsalTask>,
+    /// Ends the rehearsal at once, without reports.
+    pub cancel: &'a CancellationToken,
+}
+
+pub type RehearsalReports = BTreeMap<PluginName, RehearsalReport>;
+
 /// Callback that receives the current step.
 pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 
@@ -289,6 +303,16 @@ pub trait Changes: Send + Sync {
         mode: Preflight,
         plugins: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure>;
+
+    /// Like [`Self::preflight`], and also sends the same requests through the former and the new
+    /// releases. Only the preflight can fail; the reports have the rehearsal's verdicts.
+    async fn preflight_with_rehearsal(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugins: &ConfigChecks,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<(PreflightCheck, RehearsalReports), Failure>;
 
     /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be
     /// broken too.

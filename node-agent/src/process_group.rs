@@ -16,6 +16,7 @@ pub(crate) const DEFAULT_PATH: &str =
 const NICENESS: i32 = 5;
 
 /// Kills the whole group when it is dropped.
+#[derive(Debug)]
 pub struct ProcessGroup(Option<Pid>);
 
 impl ProcessGroup {

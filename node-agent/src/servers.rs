@@ -63,7 +63,7 @@ const MAX_SOCKET_PATH_BYTES: usize = 107;
 /// A start command that does nothing, because Kong 3.1 to 3.4 ignore a server without one. Kong
 /// restarts the command when it ends. Its output is closed, because an old worker that still reads
 /// the output would live for another ten seconds.
-const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
+pub(crate) const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -445,7 +445,7 @@ fn replace(
     })
 }
 
-fn shell_quote(path: &Path) -> String {
+pub(crate) fn shell_quote(path: &Path) -> String {
     shlex::try_quote(&path.to_string_lossy())
         .unwrap_or_default()
         .into_owned()

@@ -9,10 +9,14 @@
 mod directory;
 pub(crate) mod inheritance;
 mod isolation;
+mod kong;
 mod listeners;
 pub(crate) mod memory;
 pub mod preflight;
+pub mod rehearsal;
+pub mod seal;
 pub(crate) mod secret;
+mod settings;
 
 use std::fs;
 use std::io;

@@ -47,7 +47,7 @@ pub(super) const DETACH: &str = "detach";
 pub(super) const KEEP: &str = "keep";
 const STOP: &str = "stop";
 /// The flag with which an executable of go-pdk listens in a directory.
-pub(super) const PREFIX_FLAG: &str = "-kong-prefix";
+pub(crate) const PREFIX_FLAG: &str = "-kong-prefix";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shortest time between two starts.
 const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);

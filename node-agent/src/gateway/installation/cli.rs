@@ -20,6 +20,7 @@ use crate::gateway::logs::kong_messages;
 use crate::gateway::process::start_command::TEMPLATE_OPTION;
 use crate::gateway::process::{ProcessTree, supervised};
 use crate::gateway::scratch::inheritance::is_for_plugins;
+use crate::gateway::scratch::seal::{FileLimit, Seal};
 use crate::process_group::ProcessGroup;
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
@@ -57,6 +58,8 @@ pub struct Cli {
     pub node_prefix: Option<PathBuf>,
     /// Commands run at a lower priority.
     pub has_low_priority: bool,
+    /// Commands run without a network, and inherit this seal's limit on files.
+    pub seal: Option<Arc<Seal>>,
 }
 
 #[derive(Clone, Debug)]
@@ -107,6 +110,7 @@ impl Cli {
             variables,
             node_prefix: None,
             has_low_priority: false,
+            seal: None,
         }
     }
 
@@ -171,8 +175,13 @@ impl Cli {
             command.arg(TEMPLATE_OPTION).arg(path);
         }
 
-        let (child, group) =
-            ProcessGroup::spawn(&mut command).map_err(|error| self.spawn_failure(&error))?;
+        let spawned = match &self.seal {
+            Some(seal) => seal
+                .spawn(command, FileLimit::Deferred)
+                .map(|process| (process.child, process.group)),
+            None => ProcessGroup::spawn(&mut command),
+        };
+        let (child, group) = spawned.map_err(|error| self.spawn_failure(&error))?;
         if self.has_low_priority {
             group.lower_priority();
         }
@@ -293,7 +302,7 @@ fn loosen_umask() {
 
 /// The working directory for Kong's commands. Under `kctl node-agent run`, the agent's own
 /// directory is also Kong's.
-fn default_directory() -> &'static Path {
+pub(crate) fn default_directory() -> &'static Path {
     Path::new(if supervised::is_supervised() {
         "."
     } else {

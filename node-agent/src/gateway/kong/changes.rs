@@ -3,6 +3,7 @@
 //! A change passes through these modules:
 //!
 //! - `scratch_setup` runs the *preflight*: a test of the new plugins in a temporary prefix.
+//! - `rehearse` compares the former and the new release there, on the same requests.
 //! - `enact` checks the node, edits kong.conf, and rolls back after a failure.
 //! - `reload` makes Kong load the edited file.
 //! - `prove` runs the *proof*: a check that Kong's new workers run the wanted releases.
@@ -25,6 +26,7 @@ pub(super) mod migrate;
 mod next_start;
 pub(super) mod preconditions;
 pub(super) mod prove;
+mod rehearse;
 mod reload;
 mod render;
 mod restart;
@@ -41,7 +43,8 @@ use kctl_shared::spec::{Failure, PreflightCheck};
 use super::Kong;
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::{
-    Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress, WantedPlugins,
+    Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress, Rehearsal,
+    RehearsalReports, WantedPlugins,
 };
 
 #[async_trait]
@@ -54,6 +57,19 @@ impl Changes for Kong {
     ) -> Result<PreflightCheck, Failure> {
         self.unless_stopping(self.run_preflight(wanted, mode, plugins).await)
             .await
+    }
+
+    async fn preflight_with_rehearsal(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugins: &ConfigChecks,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
+        let result = self
+            .run_preflight_and_rehearsal(wanted, mode, plugins, rehearsal)
+            .await;
+        self.unless_stopping(result).await
     }
 
     async fn preflight_start(

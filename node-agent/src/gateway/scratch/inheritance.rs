@@ -132,6 +132,28 @@ impl ScratchConfig {
             self.set("pluginserver_names", names.join(","));
         }
     }
+
+    /// Makes Kong use only `servers`, which were started for it. They get names that no program has.
+    pub fn replace_servers(&mut self, servers: &[PluginServer]) {
+        self.environment
+            .retain(|name, _| !name.starts_with("KONG_PLUGINSERVER_"));
+        let mut names = Vec::new();
+        for server in servers {
+            let name = format!("kctl_scratch_{}", names.len());
+            let key = |part| plugin_servers::key(&name, part);
+            self.set(&key("socket"), server.socket.to_string_lossy());
+            if let Some(query) = &server.query {
+                self.set(&key("query_cmd"), query);
+            }
+            if let Some(start) = &server.start {
+                self.set(&key("start_cmd"), start);
+            }
+            names.push(name);
+        }
+        if !names.is_empty() {
+            self.set("pluginserver_names", names.join(","));
+        }
+    }
 }
 
 /// The inherited settings as one text in upper case, in which to search for names of variables.

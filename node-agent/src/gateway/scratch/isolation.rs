@@ -15,8 +15,7 @@ use std::path::{Component, Path, PathBuf};
 
 use kctl_conf_editor::dialect::Dialect;
 
-use super::listeners::Listeners;
-use super::secret::Secret;
+use super::listeners::Entrance;
 use crate::gateway::conf::nginx_conf::{self, Directive};
 use crate::gateway::conf::rendered::{self, MAIN};
 use crate::rights::Rights;
@@ -107,18 +106,11 @@ fn matches_glob(mask: &[u8], name: &[u8]) -> bool {
 }
 
 /// Rewrites the configuration that is rendered in the prefix `scratch` as one text that writes only
-/// there. It listens on `listeners` for callers with the secret, and otherwise only on unix sockets
-/// in that prefix.
-pub fn isolate(
-    scratch: &Path,
-    listeners: &Listeners,
-    secret: &Secret,
-    dialect: &Dialect,
-) -> String {
+/// there. It listens on `entrance`, and otherwise only on unix sockets in that prefix.
+pub fn isolate(scratch: &Path, entrance: &Entrance, dialect: &Dialect) -> String {
     let mut isolation = Isolation {
         scratch,
-        listeners,
-        secret,
+        entrance,
         allocated_paths: 0,
     };
     let text = isolation.rewrite_file(&scratch.join(MAIN), 0);
@@ -199,8 +191,7 @@ enum Rewrite {
 /// The state of one run of [`isolate`].
 struct Isolation<'a> {
     scratch: &'a Path,
-    listeners: &'a Listeners,
-    secret: &'a Secret,
+    entrance: &'a Entrance,
     /// Number of sockets and directories that were moved into the scratch prefix.
     allocated_paths: usize,
 }
@@ -283,18 +274,18 @@ impl Isolation<'_> {
     /// Guards the scratch Kong's HTTP listeners with the secret, and deletes those of the node.
     fn rewrite_listen(&self, directive: &Directive) -> Rewrite {
         let address = directive.first();
-        if self.listeners.is_http(address) {
-            let args = directive.args.join(" ");
-            return Rewrite::Replace(format!("listen {args}; {}", self.secret.directive()));
-        }
-
-        // The stream listener has no headers for a secret, but it has no routes either.
         let is_own_socket =
             Path::new(address.trim_start_matches("unix:")).starts_with(self.scratch);
-        if address == self.listeners.stream || is_own_socket {
-            return Rewrite::Keep;
+        match self.entrance {
+            Entrance::Ports(listeners, secret) if listeners.is_http(address) => {
+                let args = directive.args.join(" ");
+                Rewrite::Replace(format!("listen {args}; {}", secret.directive()))
+            }
+            // The stream listener has no headers for a secret, but it has no routes either.
+            Entrance::Ports(listeners, _) if address == listeners.stream => Rewrite::Keep,
+            _ if is_own_socket || address == self.entrance.address() => Rewrite::Keep,
+            _ => Rewrite::Delete,
         }
-        Rewrite::Delete
     }
 
     /// A new path in the scratch prefix, for a socket or a directory.
@@ -314,6 +305,8 @@ fn has_path_or_address(directive: &Directive) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gateway::scratch::listeners::Listeners;
+    use crate::gateway::scratch::secret::Secret;
 
     #[test]
     fn ports_logs_and_caches_of_the_running_kong_are_left_alone() {
@@ -337,8 +330,7 @@ mod tests {
         let secret = Secret::generate();
         let text = isolate(
             prefix.path(),
-            &Listeners::on_ports([7, 8, 9, 10]),
-            &secret,
+            &Entrance::Ports(Listeners::on_ports([7, 8, 9, 10]), secret.clone()),
             &Dialect::default(),
         );
         assert!(

@@ -1,8 +1,32 @@
-//! Reserves the loopback addresses on which a scratch Kong may listen.
+//! The addresses on which a scratch Kong may listen.
 
 use kctl_shared::spec::Failure;
 
 use super::free_ports;
+use super::secret::Secret;
+
+/// The name of a Unix socket in the scratch prefix. Kong's settings have no such listeners. But
+/// Kong takes `unix:8000` for a host and a port, and nginx for a socket in its working directory.
+pub const PROXY_SOCKET: &str = "8000";
+
+/// How the agent reaches a scratch Kong.
+#[derive(Debug)]
+pub enum Entrance {
+    /// Ports on loopback, which demand the secret.
+    Ports(Listeners, Secret),
+    /// Only the proxy, on [`PROXY_SOCKET`].
+    ProxySocket,
+}
+
+impl Entrance {
+    /// The listener that the agent needs, as in Kong's settings.
+    pub fn address(&self) -> String {
+        match self {
+            Self::Ports(listeners, _) => listeners.admin.clone(),
+            Self::ProxySocket => format!("unix:{PROXY_SOCKET}"),
+        }
+    }
+}
 
 /// Each address has the form of Kong's `*_listen` settings: `127.0.0.1:PORT`.
 #[derive(Debug)]

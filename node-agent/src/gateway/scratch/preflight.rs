@@ -18,7 +18,6 @@ mod boot;
 mod decision;
 mod existing_configs;
 mod parse;
-mod settings;
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +27,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, PreflightCheck};
 
 pub use self::existing_configs::{ExistingConfigs, HiddenFields};
-use self::settings::Settings;
+use super::settings::Settings;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::entities::schemas::SchemaStore;
 use crate::gateway::installation::cli::Cli;
@@ -172,7 +171,7 @@ impl PreflightRunner<'_> {
     }
 
     /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
-    fn cli_without_variables(&self) -> Cli {
+    pub(super) fn cli_without_variables(&self) -> Cli {
         Cli {
             variables: Environment::new(),
             ..self.cli.clone()

@@ -1,5 +1,4 @@
-//! Closes the ports of a scratch Kong to other local users. Kong's settings cannot name a unix
-//! socket, so nginx demands a header.
+//! Closes the ports of a scratch Kong to other local users. nginx demands a header.
 
 /// nginx reads it as `$http_kctl_secret`.
 pub const HEADER: &str = "Kctl-Secret";

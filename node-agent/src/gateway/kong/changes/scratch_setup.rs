@@ -81,7 +81,7 @@ impl Kong {
             .sum()
     }
 
-    async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
+    pub(super) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
         for plugins in plugin_lists {
             if self.schemas().count_unknown(plugins) > 0 {
                 // The boot check saves the schemas. Its verdict does not matter here.

@@ -180,7 +180,11 @@ impl Kong {
         }
     }
 
-    async fn run_version(&self) -> Result<Dialect, Failure> {
+    /// Runs `kong version` and nothing else, without the cache.
+    ///
+    /// # Errors
+    /// Those of running Kong; `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
+    pub async fn run_version(&self) -> Result<Dialect, Failure> {
         let cli = self.plain_cli();
         let output = cli
             .run(&["version"], &Environment::new(), self.limits.command)

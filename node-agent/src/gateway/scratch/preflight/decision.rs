@@ -15,11 +15,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::parse::ParseOutcome;
-use super::settings::Settings;
 use super::{Checked, MIB, PreflightRunner};
 use crate::gateway::Preflight;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::memory;
+use crate::gateway::scratch::settings::Settings;
 
 /// The order in which the two checks run.
 enum CheckOrder {

@@ -13,12 +13,12 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, PreflightCheck};
 use serde_json::json;
 
-use super::settings::Settings;
 use super::{Checked, PreflightRunner, existing_configs};
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
 use crate::gateway::scratch::inheritance::ScratchConfig;
+use crate::gateway::scratch::settings::Settings;
 
 /// The result of the command, with its message if it failed.
 #[derive(Debug, PartialEq, Eq)]

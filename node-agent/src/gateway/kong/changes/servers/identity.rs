@@ -69,7 +69,7 @@ impl Kong {
     }
 
     /// The variables that nginx's `env` directives name, and those of the agent's configuration.
-    pub(super) fn server_variables(&self, server: &Server) -> Variables {
+    pub(crate) fn server_variables(&self, server: &Server) -> Variables {
         let setting = self
             .setting("nginx_main_env")
             .map(|value| format!("env {value};"));

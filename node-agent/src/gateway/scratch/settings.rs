@@ -4,7 +4,9 @@
 //! - The *parse check* runs `kong config parse`, which starts no nginx: [`Settings::for_parse`].
 //! - The *boot check* really starts the scratch Kong: [`Settings::for_boot`].
 //!
-//! Both begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
+//! A *rehearsal* also sends requests through it: [`Settings::for_rehearsal`].
+//!
+//! All begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
 //! They inherit only those that cannot disturb the running Kong, and add their own listeners.
 
 use std::path::Path;
@@ -14,7 +16,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::PreflightRunner;
+use super::preflight::PreflightRunner;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::identity::{Identity, Source};
 use crate::gateway::installation::resolve;
@@ -22,7 +24,7 @@ use crate::gateway::process::plugin_servers::PluginServer;
 use crate::gateway::process::{plugin_servers, supervised};
 use crate::gateway::scratch::inheritance::{self, Datastore, ScratchConfig};
 use crate::gateway::scratch::isolation;
-use crate::gateway::scratch::listeners::Listeners;
+use crate::gateway::scratch::listeners::{Entrance, Listeners};
 
 /// Settings whose defaults would open a port, write outside the prefix or contact a peer. The last
 /// four are Kong Enterprise's.
@@ -54,7 +56,7 @@ const PROCESS_SETTINGS: [(&str, &str); 9] = [
     ("status_error_log", "logs/error.log"),
 ];
 
-/// What both checks need to know about the node's settings.
+/// What a scratch Kong needs to know about the node's settings.
 #[derive(Debug)]
 pub(super) struct Settings {
     /// The part of the node's settings that is safe for a scratch Kong.
@@ -71,6 +73,10 @@ pub(super) struct Settings {
     /// The listed plugins that are written in Lua. `None` if the node has no *plugin servers*, the
     /// programs beside Kong that run plugins in other languages.
     lua_plugins: Option<Vec<String>>,
+    /// The names in the setting `plugins`.
+    plugins: Vec<String>,
+    /// The setting `lua_package_path`.
+    lua_path: String,
 }
 
 impl Settings {
@@ -114,11 +120,16 @@ impl Settings {
             inherited.set("database", "off");
         }
 
+        let plugins = Vec::from_iter(
+            setting("plugins")
+                .split(',')
+                .map(|name| name.trim().to_owned()),
+        );
         let lua_plugins = if servers.is_empty() {
             None
         } else {
             Some(find_lua_plugins(
-                setting("plugins"),
+                &plugins,
                 setting("lua_package_path"),
                 directory,
                 dialect,
@@ -137,6 +148,8 @@ impl Settings {
                 .cloned(),
             uses_agents_environment: uses_agents_environment(&runner.cli.identity),
             lua_plugins,
+            plugins,
+            lua_path: setting("lua_package_path").to_owned(),
         })
     }
 
@@ -179,8 +192,8 @@ impl Settings {
         Some(settings)
     }
 
-    /// The configuration for the boot check, whose Kong listens only on `listeners`.
-    pub fn for_boot(&self, listeners: &Listeners) -> ScratchConfig {
+    /// What every started scratch Kong has.
+    fn for_start(&self) -> ScratchConfig {
         let mut settings = self.inherited.clone();
         for key in SWITCHED_OFF {
             settings.set(key, "off");
@@ -188,7 +201,42 @@ impl Settings {
         for (key, value) in PROCESS_SETTINGS {
             settings.set(key, value);
         }
+        settings
+    }
 
+    /// The configuration for a rehearsal, whose Kong has only a proxy. Lua searches
+    /// `first_lua_path` first. `servers` replace the node's, and are named after their plugins.
+    pub fn for_rehearsal(&self, first_lua_path: &Path, servers: &[PluginServer]) -> ScratchConfig {
+        let mut settings = self.for_start();
+        settings.set("proxy_listen", Entrance::ProxySocket.address());
+        settings.set("admin_listen", "off");
+        settings.set("status_listen", "off");
+        settings.set(
+            "lua_package_path",
+            format!("{};{}", first_lua_path.display(), self.lua_path),
+        );
+        settings.replace_servers(servers);
+
+        let unserved = self.find_unserved_plugins(servers);
+        let mut plugins = self.plugins.clone();
+        plugins.retain(|name| !unserved.contains(name));
+        settings.set("plugins", plugins.join(","));
+        settings
+    }
+
+    /// The listed plugins that need a plugin server, but are not those of `servers`.
+    pub fn find_unserved_plugins(&self, servers: &[PluginServer]) -> Vec<String> {
+        let lua_plugins = self.lua_plugins.as_ref().unwrap_or(&self.plugins);
+        let mut unserved = self.plugins.clone();
+        unserved.retain(|name| {
+            !lua_plugins.contains(name) && servers.iter().all(|server| server.name != *name)
+        });
+        unserved
+    }
+
+    /// The configuration for the boot check, whose Kong listens only on `listeners`.
+    pub fn for_boot(&self, listeners: &Listeners) -> ScratchConfig {
+        let mut settings = self.for_start();
         settings.set("admin_listen", &listeners.admin);
         settings.set("status_listen", &listeners.status);
         if self.has_stream_listener {
@@ -234,7 +282,7 @@ fn uses_agents_environment(identity: &Identity) -> bool {
 
 /// The names in the list `plugins` that come with Kong or have a handler on the Lua path.
 fn find_lua_plugins(
-    plugins: &str,
+    plugins: &[String],
     lua_path: &str,
     directory: &Path,
     dialect: &Dialect,
@@ -248,9 +296,9 @@ fn find_lua_plugins(
         )
         .is_some()
     };
-    let names = plugins.split(',').map(str::trim);
-    names
+    plugins
+        .iter()
         .filter(|name| *name == "bundled" || dialect.bundles(name) || has_handler(name))
-        .map(str::to_owned)
+        .cloned()
         .collect()
 }

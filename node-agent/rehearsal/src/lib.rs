@@ -1,0 +1,15 @@
+//! Plans and judges a *rehearsal*, which sends the same requests through the former and the new
+//! release of a plugin. Pure; the agent's `gateway/scratch/rehearsal.rs` runs the Kongs.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`planner`] | Chooses routes and requests from Kong's entities |
+//! | [`plan`] | Its result: a declarative configuration, and the requests |
+//! | [`run`] | What one Kong did with these requests |
+//! | [`compare`] | Turns the runs of both releases into a report |
+#![deny(clippy::disallowed_methods)]
+
+pub mod compare;
+pub mod plan;
+pub mod planner;
+pub mod run;

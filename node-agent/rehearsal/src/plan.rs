@@ -1,0 +1,78 @@
+//! What a rehearsal loads into its Kongs, and which requests it sends. A plan holds secrets, and
+//! never leaves the node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::name::PluginName;
+use kctl_shared::probe::Probe;
+use kctl_shared::rehearsal::Gap;
+use serde_json::Value;
+
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// A flat declarative configuration: each kind of entity is a list at the top.
+    pub document: Value,
+    /// The document's routes, by id.
+    pub routes: BTreeMap<String, Route>,
+    /// Probes come last.
+    pub requests: Vec<Request>,
+    /// An entry for each plugin that is upgraded.
+    pub coverage: BTreeMap<PluginName, Coverage>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Route {
+    /// Its name, or else its id.
+    pub label: String,
+    /// All plugins that apply to it on the real gateway, even if the document leaves them out.
+    pub plugins: BTreeSet<String>,
+}
+
+/// The configurations of one plugin.
+#[derive(Clone, Debug, Default)]
+pub struct Coverage {
+    /// The enabled ones.
+    pub configurations: u32,
+    /// Why some configurations or probes have no request.
+    pub gaps: Vec<Gap>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The plugin that it tests.
+    pub plugin: PluginName,
+    pub origin: Origin,
+    /// Method, path and headers. Without a `host`, that is `localhost`.
+    pub head: Probe,
+    pub body: String,
+    /// Kong treats it as if it had arrived over TLS.
+    pub is_https: bool,
+}
+
+impl Request {
+    /// The consumer for whom Kong takes it without a credential.
+    pub fn consumer_id(&self) -> Option<&str> {
+        match &self.origin {
+            Origin::Generated(sample) => sample.consumer_id.as_deref(),
+            Origin::Probe => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// kctl made it up, without credentials.
+    Generated(Sample),
+    /// The user gave it. Kong's router finds its route.
+    Probe,
+}
+
+/// One distinct configuration, on the route that stands for it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Sample {
+    pub route_id: String,
+    /// For the configuration of a consumer. Kong treats the request as that consumer's.
+    pub consumer_id: Option<String>,
+    /// How many of the plugin's configurations it stands for. Each counts for one sample only.
+    pub configurations: u32,
+}

@@ -1,0 +1,166 @@
+//! What one Kong did with the requests of a rehearsal. A run holds secrets, and never leaves the
+//! node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+/// The record of one Kong, from its start to its end.
+#[derive(Clone, Debug, Default)]
+pub struct Run {
+    /// In the order in which Kong calls them.
+    pub plugins: Vec<LoadedPlugin>,
+    /// Calls outside of requests: `init_worker`, `configure` and their timers.
+    pub background: Vec<Call>,
+    /// Kong's error log up to the first request, and the output of plugin servers.
+    pub start_log: String,
+    /// By the request's position in the plan, one for each time that it was sent. A run that ends
+    /// early lacks requests.
+    pub exchanges: BTreeMap<usize, Vec<Exchange>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct LoadedPlugin {
+    pub name: String,
+    /// The handler's `VERSION`.
+    pub version: String,
+}
+
+/// One request on its way through Kong.
+#[derive(Clone, Debug)]
+pub struct Exchange {
+    pub answer: Answer,
+    /// `None` if the request did not reach the upstream.
+    pub upstream: Option<UpstreamRequest>,
+    /// `None` if no route matched, or if the worker could not tell any more.
+    pub route_id: Option<String>,
+    pub calls: Vec<Call>,
+    /// Kong's error log meanwhile, and the output of plugin servers.
+    pub log: String,
+    /// Set if another plugin than the tested one answered the request.
+    pub bypass: Option<Box<Bypass>>,
+}
+
+/// The same request again, without the other plugins that answered it.
+#[derive(Clone, Debug)]
+pub struct Bypass {
+    pub skipped: BTreeSet<String>,
+    pub exchange: Exchange,
+}
+
+/// What the client got.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Response {
+        status: u16,
+        message: Message,
+    },
+    /// The connection closed before the end of the response.
+    Broken,
+    TimedOut,
+    /// Kong's worker or a plugin server ended.
+    Crashed,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Message {
+    /// With names in lower case.
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UpstreamRequest {
+    /// Where Kong would have sent it, such as `https://orders:443`.
+    pub address: String,
+    pub method: String,
+    /// With the query.
+    pub path: String,
+    pub message: Message,
+}
+
+/// One call of a plugin's handler, or of a timer that the handler has set.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Call {
+    pub plugin: String,
+    pub phase: Phase,
+    pub is_timer: bool,
+    /// The plugin answered the request in place of the upstream.
+    pub has_answered: bool,
+    /// An uncaught error, as Lua words it.
+    pub error: Option<String>,
+    /// With an error: the texts in the plugin's configuration, including values from vaults.
+    pub secrets: Vec<String>,
+    pub need: Option<Need>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// Kong loads the plugin's modules, or its server starts.
+    Load,
+    InitWorker,
+    Configure,
+    Rewrite,
+    #[default]
+    Access,
+    Response,
+    HeaderFilter,
+    BodyFilter,
+    Log,
+}
+
+/// Something that a plugin asked for, and that a rehearsal does not have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Need {
+    Network,
+    Database,
+    /// Write access outside the scratch prefix.
+    Files,
+}
+
+impl Need {
+    /// Continues "the plugin needs".
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Network => "the network",
+            Self::Database => "Kong's database",
+            Self::Files => "the node's files or sockets",
+        }
+    }
+}
+
+impl Run {
+    /// The exchanges of the request at this position in the plan.
+    pub fn exchanges_of(&self, index: usize) -> &[Exchange] {
+        self.exchanges.get(&index).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl Exchange {
+    /// The request without the other plugins that answered it, if any did.
+    pub fn bypassed(&self) -> &Self {
+        self.bypass.as_ref().map_or(self, |bypass| &bypass.exchange)
+    }
+
+    /// Whether another plugin than `plugin` answered, and the run ended before the bypass.
+    pub fn lacks_bypass(&self, plugin: &str) -> bool {
+        self.bypass.is_none() && self.answered_by().is_some_and(|name| name != plugin)
+    }
+
+    pub fn status(&self) -> Option<u16> {
+        match self.answer {
+            Answer::Response { status, .. } => Some(status),
+            Answer::Broken | Answer::TimedOut | Answer::Crashed => None,
+        }
+    }
+
+    /// The plugin that answered in place of the upstream.
+    pub fn answered_by(&self) -> Option<&str> {
+        let call = self.calls.iter().find(|call| call.has_answered)?;
+        Some(&call.plugin)
+    }
+}

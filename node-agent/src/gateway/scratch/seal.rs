@@ -1,0 +1,195 @@
+//! The *seal* keeps the processes of a rehearsal from touching anything outside their scratch
+//! directory. The kernel enforces it, and it needs no privileges.
+//!
+//! | Mechanism | Refuses |
+//! |---|---|
+//! | seccomp (`sockets.rs`) | every socket but Unix sockets |
+//! | Landlock | writes to other files; on newer kernels also signals and Unix sockets of other programs |
+
+mod sockets;
+
+use std::fs::File;
+use std::io::{self, PipeReader, PipeWriter, Write as _};
+use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+
+use landlock::{
+    ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, RulesetError,
+    Scope, path_beneath_rules,
+};
+use rustix::io::FdFlags;
+use tokio::process::{Child, Command};
+
+use self::sockets::SocketFilter;
+use crate::process_group::ProcessGroup;
+
+/// The first version that covers all Unix sockets. An older kernel enforces what it knows.
+const LANDLOCK_ABI: ABI = ABI::V9;
+
+/// Processes stay sealed after it is dropped.
+#[derive(Debug)]
+pub struct Seal {
+    ruleset: OwnedFd,
+    /// Gets a byte for each refused socket, so that Kong's worker can count them too.
+    refusals: File,
+    /// The threads of [`Self::spawn`] end when this pipe closes.
+    alive: (PipeReader, PipeWriter),
+}
+
+/// When the limit on files begins.
+#[derive(Clone, Copy, Debug)]
+pub enum FileLimit {
+    AtOnce,
+    /// The process inherits [`Seal::ruleset`], and applies it when it is ready.
+    Deferred,
+}
+
+#[derive(Debug)]
+pub struct SealedProcess {
+    pub child: Child,
+    pub group: ProcessGroup,
+    /// It or one of its descendants has asked for the network.
+    pub was_refused: Arc<AtomicBool>,
+}
+
+impl Seal {
+    /// Creates a seal that allows writes only in `directory`.
+    ///
+    /// # Errors
+    /// Says what the kernel or the container lacks.
+    pub fn new(directory: &Path, refusals: File) -> io::Result<Self> {
+        let ruleset = create_ruleset(directory).map_err(io::Error::other)?;
+        let ruleset = ruleset.ok_or_else(|| io::Error::other("the kernel offers no Landlock"))?;
+        // A filter is for good, so a thread of its own tries it.
+        let trial = std::thread::Builder::new().spawn(SocketFilter::install)?;
+        if let Ok(Err(error)) = trial.join() {
+            return Err(io::Error::other(format!("seccomp fails: {error}")));
+        }
+        Ok(Self {
+            ruleset,
+            refusals,
+            alive: io::pipe()?,
+        })
+    }
+
+    pub fn ruleset(&self) -> RawFd {
+        self.ruleset.as_raw_fd()
+    }
+
+    /// How many sockets it has refused so far.
+    pub fn count_refusals(&self) -> u64 {
+        self.refusals
+            .metadata()
+            .map_or(0, |metadata| metadata.len())
+    }
+
+    /// As [`ProcessGroup::spawn`], under the seal.
+    ///
+    /// A new thread takes the socket filter and starts the command, which inherits it. That thread
+    /// then answers the filter's questions.
+    pub fn spawn(&self, mut command: Command, limit: FileLimit) -> io::Result<SealedProcess> {
+        self.limit_files(&mut command, limit);
+        let runtime = tokio::runtime::Handle::current();
+        let alive = self.alive.0.try_clone()?;
+        let mut refusals = self.refusals.try_clone()?;
+        let was_refused = Arc::new(AtomicBool::new(false));
+        let (sender, receiver) = mpsc::channel();
+
+        std::thread::Builder::new().spawn(move || {
+            let _runtime = runtime.enter();
+            let filter = match SocketFilter::install() {
+                Ok(filter) => filter,
+                Err(error) => return drop(sender.send(Err(error))),
+            };
+            let process = ProcessGroup::spawn(&mut command).map(|(child, group)| SealedProcess {
+                child,
+                group,
+                was_refused: Arc::clone(&was_refused),
+            });
+            drop(sender.send(process));
+
+            filter.refuse_until_closed(&alive, || {
+                was_refused.store(true, Ordering::Relaxed);
+                if let Err(error) = refusals.write_all(b".") {
+                    tracing::warn!(%error, "cannot count a refused socket");
+                }
+            });
+        })?;
+        receiver.recv().map_err(io::Error::other)?
+    }
+
+    #[expect(unsafe_code, reason = "the limit must begin between fork and exec")]
+    fn limit_files(&self, command: &mut Command, limit: FileLimit) {
+        let ruleset = self.ruleset();
+        let apply = move || {
+            // SAFETY: Neither call takes a pointer. The ruleset is open until `spawn` returns.
+            let result = unsafe {
+                match limit {
+                    FileLimit::AtOnce => {
+                        libc::syscall(libc::SYS_landlock_restrict_self, ruleset, 0)
+                    }
+                    FileLimit::Deferred => {
+                        libc::fcntl(ruleset, libc::F_SETFD, FdFlags::empty().bits()).into()
+                    }
+                }
+            };
+            if result == 0 {
+                Ok(())
+            } else {
+                Err(io::Error::last_os_error())
+            }
+        };
+        // SAFETY: `apply` only makes a system call. It allocates nothing and takes no lock.
+        unsafe { command.pre_exec(apply) };
+    }
+}
+
+/// `None` if the kernel has no Landlock.
+fn create_ruleset(directory: &Path) -> Result<Option<OwnedFd>, RulesetError> {
+    let write = AccessFs::from_write(LANDLOCK_ABI);
+    let ruleset = Ruleset::default()
+        .handle_access(write)?
+        .scope(Scope::from_all(LANDLOCK_ABI))?
+        .create()?
+        .add_rules(path_beneath_rules(
+            [directory, Path::new("/dev/null")],
+            write,
+        ))?;
+    Ok(ruleset.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_sealed_process_writes_only_its_directory_and_reaches_no_listener() {
+        let inside = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let seal = Seal::new(inside.path(), tempfile::tempfile().unwrap()).unwrap();
+
+        let script = "echo >$0/file; echo >$1/file; \
+            echo >/dev/tcp/127.0.0.1/$2; echo >/dev/udp/127.0.0.1/$2";
+        let mut command = Command::new("bash");
+        command
+            .args(["-c", script])
+            .args([inside.path(), outside.path()])
+            .arg(listener.local_addr().unwrap().port().to_string());
+        let mut process = seal.spawn(command, FileLimit::AtOnce).unwrap();
+        process.child.wait().await.unwrap();
+
+        assert!(inside.path().join("file").exists());
+        assert!(!outside.path().join("file").exists());
+        assert_eq!(
+            listener.accept().unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
+        assert_eq!(seal.count_refusals(), 2);
+    }
+}

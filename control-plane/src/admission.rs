@@ -15,6 +15,7 @@ mod ownership;
 mod pin;
 mod policy;
 mod purpose;
+mod rehearsal;
 mod remove;
 pub(crate) mod request;
 mod undo;
@@ -140,6 +141,7 @@ impl OperationRequest {
             allow_downgrade: false,
             force_config: false,
             churn: None,
+            rehearsal: None,
         }))
     }
 

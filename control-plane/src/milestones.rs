@@ -65,7 +65,8 @@ fn advance(
 ) {
     for (id, operation) in &state.operations {
         let before = seen.get(id).copied().unwrap_or_default();
-        if before.has_ended {
+        // A mere rehearsal is no change, and its failure must alarm nobody.
+        if before.has_ended || operation.policy.rehearsal_only {
             continue;
         }
 

@@ -105,7 +105,7 @@ impl Webhook {
             let now = Timestamp::now();
             // Followers track stalls too, so that a new leader does not report them again.
             for (operation, since) in stalls.newly_overdue(&view.operations, now) {
-                if is_elected(consensus) {
+                if is_elected(consensus) && !operation.is_rehearsal_only() {
                     enqueue(Event::stalled(operation, since, now));
                 }
             }

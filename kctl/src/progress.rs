@@ -16,6 +16,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::operation::{NodeResult, Phase};
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
+use kctl_shared::rehearsal_text;
 
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
@@ -135,6 +136,7 @@ async fn watch(
     mut display: ProgressMode,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<OperationView> {
+    let mut shown_findings = Vec::new();
     loop {
         let mut stream = client
             .unary(
@@ -151,6 +153,12 @@ async fn watch(
                         wait.message = adapt_suggestions(&wait.message);
                     }
                     display.update(&view, &label);
+                    // A dry run prints the findings as its result.
+                    let findings = rehearsal_text::list_findings(&view);
+                    if findings != shown_findings && !view.is_rehearsal_only() {
+                        display.print_findings(&findings, &label);
+                        shown_findings = findings;
+                    }
                     if until(&view) {
                         display.finish();
                         return Ok(view);
@@ -206,6 +214,21 @@ impl ProgressMode {
             }
             Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),
             Self::Nothing => {}
+        }
+    }
+
+    /// Prints the findings of a rehearsal. They are results, so `--progress none` shows them too.
+    fn print_findings(&self, findings: &[String], label: &str) {
+        let print = || {
+            for line in findings {
+                note!("{label}{:14} {line}", "rehearsal");
+            }
+        };
+        match self {
+            Self::Bars(bars) => bars.print_above(print),
+            Self::Lines(_) | Self::Nothing => print(),
+            // The JSON of the operation has them.
+            Self::Json => {}
         }
     }
 

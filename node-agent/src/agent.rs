@@ -19,6 +19,7 @@ mod drain;
 mod enact;
 mod preflight;
 mod proof_cache;
+mod rehearsal;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

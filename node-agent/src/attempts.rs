@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use crate::gateway::{Preflight, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
+use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::{Failure, Grant, PreflightCheck, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,9 @@ struct Attempt {
     /// Which check the preflight of each release ran under this grant. The status shows it.
     #[serde(skip)]
     checks: BTreeMap<ReleaseRef, PreflightCheck>,
+    /// The result of the rehearsal under this grant. It is stored, because it explains `failure`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rehearsal: Option<RehearsalReport>,
     /// Why the last try has to be repeated.
     #[serde(skip)]
     waiting: Option<Failure>,
@@ -357,6 +361,23 @@ impl Attempts {
                     .insert(release.clone(), check);
             }
         }
+    }
+
+    /// Records the reports of those of `plugins` that were rehearsed.
+    pub fn record_rehearsals(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        reports: &BTreeMap<PluginName, RehearsalReport>,
+    ) {
+        for (plugin, grant) in plugins {
+            if let Some(report) = reports.get(plugin) {
+                self.attempt_for_grant(plugin, *grant).rehearsal = Some(report.clone());
+            }
+        }
+    }
+
+    pub fn rehearsal(&self, plugin: &PluginName, grant: Grant) -> Option<&RehearsalReport> {
+        self.get(plugin, grant)?.rehearsal.as_ref()
     }
 
     /// The check that `release` passed under this grant.

@@ -34,6 +34,7 @@ mod companions;
 pub mod old_workers;
 mod planner;
 mod preflights;
+pub mod rehearsals;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -237,8 +238,9 @@ fn plan_plugin_actions(
             None => {}
         }
     }
-    let mut actions = preflights::merge(immediate_actions, observed, attempts);
     retain_unblocked(&mut awaiting_reload, spec, observed);
+    rehearsals::postpone_for_way_back(&mut immediate_actions, &awaiting_reload, spec);
+    let mut actions = preflights::merge(immediate_actions, observed, attempts);
 
     // A rescue gets a reload of its own, so that no other change can make it fail.
     let is_rescue = |planner: &&PluginPlanner<'_>| spec.purpose(planner.plugin) == Purpose::Rescue;

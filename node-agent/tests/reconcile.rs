@@ -23,13 +23,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_node_agent::action::Action;
 use kctl_node_agent::attempts::Attempts;
 use kctl_node_agent::gateway::{Preflight, WantedPlugins};
+use kctl_node_agent::reconcile::rehearsals::must_cancel;
 use kctl_node_agent::reconcile::{AgentPolicy, DrainState, NodeObservation, reconcile};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{
-    Failure, Grant, HoldSpec, KongState, NodeSpec, Placement, PluginSpec, ReleaseRef,
+    Failure, Grant, HoldSpec, KongState, NodeSpec, Placement, PluginSpec, Purpose, ReleaseRef,
 };
 use kctl_shared::time::Timestamp;
 use rand::rngs::StdRng;
@@ -904,4 +905,28 @@ fn after_a_shared_preflight_fails_the_plugin_that_kong_names_is_tried_alone() {
             name.as_str() == "beta"
         );
     }
+}
+
+#[test]
+fn a_rehearsal_gives_way_to_an_undo_and_then_runs_again() {
+    let mut node = staged_node();
+    node.spec
+        .rehearsals
+        .insert(plugin("alpha"), Default::default());
+    let began_under = node.spec.clone();
+    let is_cancelled = |newer: &NodeSpec| must_cancel(&began_under.rehearsals, &began_under, newer);
+
+    // An ordinary change of another plugin can wait.
+    let grant = node.new_grant();
+    node.spec.plugins.get_mut(&plugin("beta")).unwrap().grant = grant;
+    assert!(!is_cancelled(&node.spec));
+
+    node.spec.purposes.insert(plugin("beta"), Purpose::Return);
+    assert!(is_cancelled(&node.spec));
+    pass_preflight(&mut node, &["beta", "gamma"]);
+    pass_preflight(&mut node, &["alpha"]);
+
+    let mut withdrawn = began_under.clone();
+    withdrawn.rehearsals.clear();
+    assert!(is_cancelled(&withdrawn));
 }

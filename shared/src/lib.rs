@@ -29,9 +29,9 @@ pub mod time;
 pub use errors::{codes, fault};
 pub use identifiers::{certificate, digest, name, nonce, operation_id, signature, version};
 pub use presentation::{
-    attention, evidence, operation_log, plural, preview, reach, suggestion, word,
+    attention, evidence, operation_log, plural, preview, reach, rehearsal_text, suggestion, word,
 };
 pub use protocol::{
     codec, convert, level, member_state, node_state, open_enum, operation, proto, saved_entities,
 };
-pub use spec::{configs, method, nginx, probe, timeline, traffic};
+pub use spec::{configs, method, nginx, probe, rehearsal, timeline, traffic};

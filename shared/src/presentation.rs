@@ -7,6 +7,7 @@
 //! - [`reach`]: on how many nodes a plugin runs now.
 //! - [`preview`]: what a removal would do.
 //! - [`operation_log`], [`evidence`]: what an operation did, and how it affected traffic.
+//! - [`rehearsal_text`]: how a new release differs from the former one.
 //! - [`suggestion`]: the commands inside hints and messages.
 //! - [`word`], [`plural`]: symbols for states; nouns and verbs that agree with a number.
 
@@ -17,5 +18,6 @@ pub mod operation_log;
 pub mod plural;
 pub mod preview;
 pub mod reach;
+pub mod rehearsal_text;
 pub mod suggestion;
 pub mod word;

@@ -9,6 +9,7 @@
 //! - [`method`], [`nginx`]: how a release gets onto a node, and the nginx settings that it needs.
 //! - [`configs`]: work on the plugin configurations that kctl manages.
 //! - [`probe`], [`traffic`], [`timeline`]: test requests, and measurements of real traffic.
+//! - [`rehearsal`]: the comparison of two releases before an upgrade.
 
 mod config_home;
 pub mod configs;
@@ -20,6 +21,7 @@ pub mod method;
 pub mod nginx;
 pub mod probe;
 mod purpose;
+pub mod rehearsal;
 mod runtime;
 mod shipped;
 mod status;

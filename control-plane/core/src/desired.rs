@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::rehearsal::{IntendedEffects, RehearsalTask};
 use kctl_shared::spec::{
     EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, ReleaseRef, SignaturePolicy,
 };
@@ -28,7 +29,7 @@ use crate::state::configs::suspended_plugins;
 use crate::state::ephemeral::{self, EphemeralAgent};
 use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{
-    EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase,
+    Accepted, EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase,
 };
 use crate::state::{find_conflict, leftovers};
 
@@ -167,6 +168,9 @@ fn add_plugin(
         if is_checked_on_traffic(operation, node, plugin_spec.grant) {
             spec.watch
                 .insert(name.clone(), operation.policy.probes.clone());
+        }
+        if let Some(task) = rehearsal_task(operation, node, plugin_spec.grant) {
+            spec.rehearsals.insert(name.clone(), task);
         }
         let purpose = purpose_on(operation, node);
         if !purpose.is_change() {
@@ -409,6 +413,20 @@ fn is_checked_on_traffic(operation: &Operation, node: &NodeId, grant: Grant) -> 
         && operation
             .steps_of(StepKind::Enable)
             .any(|wave| wave.grant_of(node) == Some(grant))
+}
+
+/// The task to rehearse the upgrade, if the node got it with `grant`.
+fn rehearsal_task(operation: &Operation, node: &NodeId, grant: Grant) -> Option<RehearsalTask> {
+    let rehearser = operation.rehearsal.as_ref()?.rehearser()?;
+    let policy = &operation.policy;
+    (rehearser.grant == grant && rehearser.node == *node).then(|| RehearsalTask {
+        probes: policy.probes.clone(),
+        intended: IntendedEffects {
+            open: policy.accept.contains(&Accepted::Open),
+            rejections: policy.accept.contains(&Accepted::Rejections),
+            slower: policy.accept.contains(&Accepted::Slower),
+        },
+    })
 }
 
 /// Whether the node joined a removal after the detach step. It does not get the plugin any more.

@@ -36,6 +36,7 @@ mod node_lookup;
 mod older_releases;
 mod on_failure;
 mod preflight;
+pub mod rehearsal;
 mod rescue;
 pub mod runbook;
 mod served;
@@ -308,6 +309,11 @@ impl<'a> PlanningRound<'a> {
             return served::plan_finish(self);
         };
 
+        // Store the report of a rehearsal before anything can end its step.
+        if let Some(command) = rehearsal::plan_storing_report(self, step) {
+            return Some(command);
+        }
+
         // A batch rolls back as a whole. This comes before the pause, so that a paused operation
         // follows too.
         if let Some(command) = batch::plan_rollback_with_sibling(self) {
@@ -357,6 +363,11 @@ impl<'a> PlanningRound<'a> {
         if let Some(excuse) = rescue::plan_excuse(self, step) {
             return Some(excuse);
         }
+        if let Some(command) =
+            rehearsal::plan_rollback(self, step).or_else(|| rehearsal::plan_assignment(self, step))
+        {
+            return Some(command);
+        }
         if !step.has_open_nodes() {
             return self.plan_barrier(step);
         }
@@ -401,6 +412,9 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
+        if let WaveGate::Closed(command) = rehearsal::evaluate_gate(self, step) {
+            return command;
+        }
         if let WaveGate::Closed(command) = gate::evaluate(self, step) {
             return command;
         }

@@ -40,6 +40,7 @@ mod lifecycle;
 mod pin;
 pub(crate) mod progress;
 mod registration;
+mod rehearsal;
 mod restored;
 mod step_nodes;
 
@@ -102,6 +103,17 @@ pub fn apply_by(
             step,
             nodes,
         } => progress::dispatch(state, at, &operation, step, nodes),
+        Command::AssignRehearsal {
+            operation,
+            step,
+            node,
+        } => rehearsal::assign(state, at, &operation, step, node),
+        Command::ConcludeRehearsal {
+            operation,
+            step,
+            rehearser,
+            report,
+        } => rehearsal::conclude(state, at, &operation, step, rehearser, report),
         Command::Settle {
             operation,
             step,

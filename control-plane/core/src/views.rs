@@ -15,6 +15,7 @@ mod maintenance;
 mod nodes;
 mod operations;
 mod plugins;
+mod rehearsal;
 mod releases;
 mod traffic;
 mod warnings;

@@ -33,6 +33,8 @@ mod people;
 mod pods;
 #[path = "core/policy.rs"]
 mod policy;
+#[path = "core/rehearsal.rs"]
+mod rehearsal;
 #[path = "core/saga.rs"]
 mod saga;
 #[path = "core/steps.rs"]

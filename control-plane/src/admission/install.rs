@@ -17,7 +17,7 @@ use kctl_shared::version;
 
 use super::{
     Decision, OperationRequest, executables, operation_request, order, ownership, purpose,
-    recognize_retry, request,
+    recognize_retry, rehearsal, request,
 };
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
@@ -112,6 +112,10 @@ pub(super) fn install_revision(
     )?;
 
     check_target_nodes(sources, &operation, request, &architectures)?;
+    operation.rehearsal = rehearsal::decide(sources, &operation);
+    if request.rehearse {
+        rehearsal::reduce_to_rehearsal(sources, &mut operation, request.dry_run)?;
+    }
     Ok(Decision::Start(operation))
 }
 

@@ -47,7 +47,7 @@ fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
     let unknown = |text| {
         invalid(
             format!("{text:?} is nothing that a rollout can accept"),
-            "--accept 4xx, slower or both",
+            "--accept 4xx, slower or open",
         )
     };
     requested
@@ -112,6 +112,7 @@ pub(super) fn resolve(
         accept: parse_accepted(&policy.accept)?,
         configs_gone: false,
         purpose: Purpose::Change,
+        rehearsal_only: false,
         waves,
     })
 }

@@ -127,6 +127,7 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
         set_nginx: Some(installed.set_nginx),
         signature: String::new(),
         architectures: Vec::new(),
+        rehearse: false,
     }
 }
 

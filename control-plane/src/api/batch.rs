@@ -82,6 +82,7 @@ impl Api {
             .map(|install| v1::InstallRequest {
                 request_id: derive_request_id(&batch, &install.group, &install.plugin),
                 dry_run: request.dry_run,
+                rehearse: request.rehearse,
                 ..install
             })
             .collect();
@@ -92,7 +93,8 @@ impl Api {
                 |part| admission::install(sources, part),
             )
         })?;
-        self.start_batch(batch, decisions, request.dry_run).await
+        let only_plans = request.dry_run && !request.rehearse;
+        self.start_batch(batch, decisions, only_plans).await
     }
 
     pub(super) async fn begin_removals(
@@ -170,7 +172,8 @@ impl Api {
         }
 
         let planned = operations.clone();
-        if !planned.is_empty() {
+        let can_apply = !dry_run || planned.iter().all(|plan| self.is_uploaded(plan));
+        if can_apply && !planned.is_empty() {
             self.propose_or_dry_run(vec![Command::StartBatch { operations }], dry_run, |_| ())
                 .await?;
         }

@@ -66,6 +66,7 @@ fn pack_blocking(request: ImportRequest) -> Result<PackedRelease, Fault> {
         signature: request.signature,
         origin: None,
         libraries: Vec::new(),
+        provisional: false,
     };
     Ok(PackedRelease {
         release: validate(&package, &header)?,

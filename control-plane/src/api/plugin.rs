@@ -36,24 +36,27 @@ impl Api {
         }
     }
 
-    async fn dry_run_operation(
-        &self,
-        operation: Box<Operation>,
-    ) -> Result<v1::OperationAccepted, Fault> {
-        // The client uploads neither a release nor its signature in a dry run. The state machine
-        // rejects an operation without them, so try it only if the cluster has both already.
+    /// Whether a dry run can try the operation on the state machine, which rejects it without its
+    /// release and signature. The client uploads neither in a dry run.
+    pub(super) fn is_uploaded(&self, operation: &Operation) -> bool {
         let Operation {
             group,
             plugin,
             release,
             ..
-        } = &*operation;
+        } = operation;
         let no_new_signature = "";
-        let is_uploaded = self.publisher.view(|sources| {
+        self.publisher.view(|sources| {
             sources.state.releases.contains_key(release)
                 && ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok()
-        });
-        if is_uploaded {
+        })
+    }
+
+    async fn dry_run_operation(
+        &self,
+        operation: Box<Operation>,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        if self.is_uploaded(&operation) {
             let command = Command::StartOperation {
                 operation: operation.clone(),
             };
@@ -104,6 +107,9 @@ impl Api {
 
     /// What the user has to do after the operation has succeeded.
     pub(super) async fn follow_up_note(&self, operation: &Operation) -> String {
+        if operation.policy.rehearsal_only {
+            return String::new();
+        }
         self.remaining_steps_note(operation) + &self.leftover_tables_note(operation).await
     }
 }
@@ -129,7 +135,9 @@ impl PluginService for Api {
             _ => None,
         };
 
-        let mut accepted = self.execute_decision(decision, request.dry_run).await?;
+        // A dry run with a rehearsal starts an operation, which installs nothing.
+        let only_plans = request.dry_run && !request.rehearse;
+        let mut accepted = self.execute_decision(decision, only_plans).await?;
         if let Some(warning) = warning
             && !accepted.warnings.contains(&warning)
         {

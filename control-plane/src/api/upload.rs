@@ -94,6 +94,9 @@ impl Api {
         // The feature level says what all members can store: the plugin's origin from level 3, and
         // those of its libraries from level 4. An install works without them.
         let level = self.consensus.with_state(|state| state.level());
+        if level < Level::FIVE {
+            release.provisional = false;
+        }
         if level < Level::THREE {
             release.origin = None;
         }
@@ -176,6 +179,7 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
         files,
         registered_at: Timestamp::now(),
         retained: false,
+        provisional: header.provisional,
         extras: package
             .extras
             .iter()

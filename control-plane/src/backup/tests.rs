@@ -38,6 +38,7 @@ fn write_backup(dir: &Path) -> PathBuf {
         files: package.files.iter().map(|f| f.entry.clone()).collect(),
         registered_at: Timestamp(7),
         retained: true,
+        provisional: false,
         signatures: Default::default(),
         origin: None,
         libraries: Vec::new(),

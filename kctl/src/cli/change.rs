@@ -128,6 +128,12 @@ pub struct RolloutArgs {
         conflicts_with = "no_traffic_check"
     )]
     pub accept: Vec<AcceptArg>,
+    #[command(flatten)]
+    pub probes: ProbeArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ProbeArgs {
     /// Send a request like 'GET /path' through the proxy of each changed node; repeatable. Not for
     /// removals.
     #[arg(long, value_name = "REQUEST")]
@@ -150,7 +156,8 @@ pub struct RolloutArgs {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct WatchArgs {
-    /// Do not watch the change on real traffic, and do not take it back for what clients get.
+    /// Do not rehearse the change or watch it on real traffic, and do not take it back for what
+    /// clients get.
     #[arg(long, help_heading = "Rollout")]
     pub no_traffic_check: bool,
 }
@@ -162,6 +169,8 @@ pub enum AcceptArg {
     Rejections,
     /// Requests take longer.
     Slower,
+    /// Requests that were denied now pass.
+    Open,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

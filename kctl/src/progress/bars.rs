@@ -66,6 +66,11 @@ impl Bars {
         }
     }
 
+    /// Lets `print` write lines that stay above the bars.
+    pub fn print_above(&self, print: impl FnOnce()) {
+        self.display.suspend(print);
+    }
+
     pub fn finish(&self) {
         self.by_step.values().for_each(ProgressBar::abandon);
         if let Some(notes) = &self.notes {

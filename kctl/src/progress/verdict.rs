@@ -88,6 +88,10 @@ fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeSte
 fn print_failures(view: &OperationView) {
     for step in &view.steps {
         for node in step.nodes_with(NodeResult::Failed) {
+            // That is no fault of the node, and the findings have been printed.
+            if node.code == Code::REHEARSAL_FAILED {
+                continue;
+            }
             note!("✖ {}: {} failed", step_title(step), node.node);
             note!("    {}", node.message);
             note!("    {}", node.code);

@@ -20,6 +20,7 @@ use crate::attempts::Attempts;
 use crate::gateway::scratch::preflight;
 use crate::gateway::{ConfigCheck, ConfigChecks, Preflight, WantedPlugins};
 use crate::packages::LinkTargets;
+use crate::reconcile::rehearsals::{self, Rehearsals};
 use crate::reconcile::{NodeObservation, purpose};
 
 impl Agent {
@@ -32,8 +33,11 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
+        let mut rehearsals = spec
+            .map(|spec| rehearsals::select(plugins, &wanted, spec, observed))
+            .unwrap_or_default();
         let mut outcome = self
-            .run_scratch_kong(plugins, &mut wanted, how, spec, observed)
+            .run_scratch_kong(plugins, &mut wanted, how, &mut rehearsals, spec, observed)
             .await;
 
         // A *rescue* rolls a harmful change back to a release that has run before. A preflight that
@@ -44,13 +48,15 @@ impl Agent {
             && preflight::is_inconclusive(&failure.code)
         {
             tracing::warn!(%failure, "going back without a preflight");
-            outcome = Ok(PreflightCheck::Skipped);
+            outcome = Ok(Some(PreflightCheck::Skipped));
         }
         delete_link_dir(&wanted);
 
         match outcome {
+            // It was cancelled, and stays due if the spec still asks for it.
+            Ok(None) => {}
             // Not durable: after a power loss the preflight runs again.
-            Ok(check) => self.ledger.update_in_memory(|record| {
+            Ok(Some(check)) => self.ledger.update_in_memory(|record| {
                 let kong_runs_proven_list = observed.proof_holds;
                 if kong_runs_proven_list {
                     pass_running_releases(&mut record.attempts, plugins, spec, observed);
@@ -59,13 +65,22 @@ impl Agent {
                     .attempts
                     .record_passed_preflight(plugins, &wanted, how);
                 record.attempts.record_check(plugins, &wanted, check);
+                record
+                    .attempts
+                    .record_rehearsals(plugins, &rehearsals.reports);
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
             Err(failure) => {
                 // If several plugins were tested together, it is not yet known which one is faulty.
                 let mut is_final = false;
                 self.ledger.update("ledger.failed", |record| {
-                    is_final = record.attempts.record_failed_preflight(plugins, &failure)
+                    is_final = record.attempts.record_failed_preflight(plugins, &failure);
+                    // Otherwise the next try, or another node, makes the report.
+                    if is_final && failure.code == Code::REHEARSAL_FAILED {
+                        record
+                            .attempts
+                            .record_rehearsals(plugins, &rehearsals.reports);
+                    }
                 });
                 let outcome = if is_final {
                     "failed"
@@ -78,26 +93,36 @@ impl Agent {
     }
 
     /// Gives `wanted` a temporary link directory and tests it. The caller deletes the directory.
+    /// Returns `None` if a rehearsal was cancelled.
     async fn run_scratch_kong(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
         wanted: &mut WantedPlugins,
         how: Preflight,
+        rehearsals: &mut Rehearsals,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
-    ) -> Result<PreflightCheck, Failure> {
+    ) -> Result<Option<PreflightCheck>, Failure> {
         wanted.link_dir = self.link(wanted, LinkTargets::Preflight)?;
         let checks = spec
             .map(|spec| select_config_checks(plugins, wanted, spec))
             .unwrap_or_default();
+        if let Some(spec) = spec
+            && !rehearsals.tasks.is_empty()
+        {
+            return self
+                .rehearse(wanted, how, &checks, rehearsals, spec, observed)
+                .await;
+        }
         // While Kong is down, test its next start instead of a reload. The agent then tests one
         // plugin at a time, so `plugins` has only one entry.
-        match plugins.keys().next() {
+        let outcome = match plugins.keys().next() {
             Some(plugin) if observed.kong.facts.state == KongState::Down => {
                 self.gateway.preflight_start(wanted, how, plugin).await
             }
             _ => self.gateway.preflight(wanted, how, &checks).await,
-        }
+        };
+        outcome.map(Some)
     }
 
     /// Checks that Kong still loads once a plugin's files are deleted from a shared LuaRocks tree.

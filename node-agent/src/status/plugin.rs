@@ -124,6 +124,10 @@ impl PluginReport<'_> {
             preflight_check: preflighted
                 .and_then(|release| attempts.passed_check(plugin, spec.grant, release))
                 .unwrap_or_default(),
+            rehearsal: attempts
+                .rehearsal(plugin, spec.grant)
+                .cloned()
+                .map(Box::new),
             word: self.choose_word(stage),
             failure: self.failure().cloned(),
             waiting: self

@@ -27,6 +27,7 @@ pub fn header(package: &Package, size: u64, signature: &str) -> UploadMessage {
         signature: signature.to_owned(),
         origin: package.origin.clone(),
         libraries: package.libraries.clone(),
+        provisional: false,
     };
     UploadMessage {
         part: Some(Part::Header(header)),

@@ -97,7 +97,8 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
         Some(Phase::Failed | Phase::Aborted)
     );
     let has_rolled_back = is_unsuccessful && is_fully_restored(operation);
-    if operation.kind == OperationKind::Remove || !has_rolled_back {
+    if operation.kind == OperationKind::Remove || operation.is_rehearsal_only() || !has_rolled_back
+    {
         return None;
     }
 

@@ -10,6 +10,7 @@
 //! - `entry!` lets a repeated message stand for a map. It names the key field and the value field;
 //!   `..` means that the rest of the message is the value.
 
+mod rehearsal;
 mod traffic;
 mod wire;
 
@@ -143,7 +144,7 @@ impl Wire<pb::NginxSetting> for NginxSetting {
 message! {
     NodeSpec {
         plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released,
-        purposes, finishing,
+        purposes, finishing, rehearsals,
     }
     to_wire(spec) {
         hash: spec.hash(),
@@ -300,8 +301,13 @@ message! {
         old_workers,
     }
     // The name is the map's key; the `entry!` below fills it in.
-    to_wire(status) { plugin: String::new() }
-    from_wire(proto) {}
+    to_wire(status) {
+        plugin: String::new(),
+        rehearsal: status.rehearsal.as_deref().map(Into::into),
+    }
+    from_wire(proto) {
+        rehearsal: proto.rehearsal.map(Wire::from_wire).transpose()?.map(Box::new),
+    }
 }
 
 entry!(PluginStatus {

@@ -26,7 +26,8 @@ impl Level {
     /// 0.3.0: a release records the rock and server of each of its libraries; removals and
     /// configurations are watched on traffic; releases in Go.
     pub const FOUR: Self = Self(4);
-    /// 0.4.0: operations have a purpose, and end only when their configurations are served.
+    /// 0.4.0: operations have a purpose, and end only when their configurations are served;
+    /// upgrades are rehearsed.
     pub const FIVE: Self = Self(5);
     /// The highest level of this build.
     pub const SUPPORTED: Self = Self::FIVE;

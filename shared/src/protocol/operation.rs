@@ -115,6 +115,13 @@ word_enum! {
 }
 
 impl OperationView {
+    /// The `kind` of an operation that only rehearses an upgrade (`--dry-run --rehearse`).
+    pub const REHEARSAL_KIND: &str = "rehearsal";
+
+    pub fn is_rehearsal_only(&self) -> bool {
+        self.kind == Self::REHEARSAL_KIND
+    }
+
     pub fn has_ended(&self) -> bool {
         Phase::parse(&self.phase).is_some_and(Phase::has_ended)
     }

@@ -23,6 +23,7 @@ use crate::level::Level;
 use crate::name::{NodeId, PluginName};
 use crate::operation_id::OperationId;
 use crate::probe::Probe;
+use crate::rehearsal::RehearsalTask;
 
 /// The desired state of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +66,10 @@ pub struct NodeSpec {
     /// only with a new grant for `configs`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub finishing: Finishing,
+    /// The plugins whose preflight on this node includes a rehearsal. Not hashed; a plugin is added
+    /// only with a new grant.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rehearsals: BTreeMap<PluginName, RehearsalTask>,
 }
 
 /// Who may sign releases, and the signatures of those that the spec names.
@@ -129,6 +134,7 @@ impl NodeSpec {
             released: false,
             purposes: BTreeMap::new(),
             finishing: BTreeMap::new(),
+            rehearsals: BTreeMap::new(),
         }
     }
 

@@ -21,6 +21,7 @@ use crate::digest::Digest;
 use crate::method::Method;
 use crate::name::PluginName;
 use crate::operation_id::OperationId;
+use crate::rehearsal::RehearsalReport;
 use crate::traffic::TrafficReport;
 use crate::word_enum;
 
@@ -126,6 +127,9 @@ pub struct PluginStatus {
     /// The check that `preflighted` passed.
     #[serde(default, skip_serializing_if = "PreflightCheck::is_unknown")]
     pub preflight_check: PreflightCheck,
+    /// The result of the rehearsal under this grant. Boxed, because few statuses have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<Box<RehearsalReport>>,
     /// What the agent is doing with the plugin.
     pub word: StepWord,
     /// Set when the agent gave up on this grant. The node is back in its former state unless the

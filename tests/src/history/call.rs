@@ -125,6 +125,7 @@ fn build_release(plugin: &PluginName) -> Release {
         files: Vec::new(),
         registered_at: Timestamp(1),
         retained: false,
+        provisional: false,
         signatures: Default::default(),
         origin: None,
         libraries: Vec::new(),

@@ -52,6 +52,7 @@ pub fn install(
             files: Vec::new(),
             registered_at: options.now,
             retained: false,
+            provisional: false,
             signatures: Default::default(),
             origin: None,
             libraries: Vec::new(),
@@ -260,5 +261,6 @@ fn base_operation(plugin: &PluginName, options: &RequestOptions) -> Operation {
         allow_downgrade: true,
         force_config: false,
         churn: None,
+        rehearsal: None,
     }
 }

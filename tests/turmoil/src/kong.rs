@@ -17,7 +17,8 @@ use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_node_agent::gateway::{
     Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace,
-    Preflight, Progress, Runtime, Traffic, TrafficSample, WantedPlugins,
+    Preflight, Progress, Rehearsal, RehearsalReports, Runtime, Traffic, TrafficSample,
+    WantedPlugins,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -189,6 +190,31 @@ impl Changes for Kong {
             return Err(Failure::new(Code::PREFLIGHT_FAILED, "files are missing"));
         }
         Ok(PreflightCheck::Parsed)
+    }
+
+    /// Releases have no behaviour here, so a rehearsal only takes time.
+    async fn preflight_with_rehearsal(
+        &self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        checks: &ConfigChecks,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
+        let check = self.preflight(wanted, how, checks).await?;
+        let requests = self.sleep_random_ms(20..300);
+        if rehearsal
+            .cancel
+            .run_until_cancelled(requests)
+            .await
+            .is_none()
+        {
+            return Ok((check, RehearsalReports::new()));
+        }
+        let reports = rehearsal
+            .tasks
+            .keys()
+            .map(|plugin| (plugin.clone(), Default::default()));
+        Ok((check, reports.collect()))
     }
 
     async fn preflight_start(

@@ -71,7 +71,7 @@ pub(crate) fn check_siblings_caught_up(
     step: &Step,
 ) -> Option<WaitingOn> {
     let operation = round.operation;
-    let is_taken_together = step.kind.runs_in_waves() || step.kind == StepKind::Preflight;
+    let is_taken_together = counts_as_wave(operation, step) || step.kind == StepKind::Preflight;
     let has_begun = step.nodes.values().any(|entry| entry.grant.is_some());
     let may_wait = is_taken_together && operation.phase == Phase::Progressing;
     if has_begun || !may_wait {
@@ -92,6 +92,11 @@ pub(crate) fn check_siblings_caught_up(
     Some(waiting_on_batch(operation, message))
 }
 
+/// A mere rehearsal deletes its files in place of the waves. A sibling's preflight may need them.
+fn counts_as_wave(operation: &Operation, step: &Step) -> bool {
+    step.kind.runs_in_waves() || (operation.policy.rehearsal_only && step.kind == StepKind::Unstage)
+}
+
 /// How far an operation has got. The order is: staging, the preflight, then each wave. The derived
 /// comparison gives that order, because it looks at `wave` first.
 #[derive(PartialEq, PartialOrd)]
@@ -106,12 +111,15 @@ impl Position {
     fn of(operation: &Operation) -> Option<Self> {
         let current = operation.current_step()?;
         let remaining_steps = &operation.steps[operation.cursor..];
-        if !remaining_steps.iter().any(|step| step.kind.runs_in_waves()) {
+        if !remaining_steps
+            .iter()
+            .any(|step| counts_as_wave(operation, step))
+        {
             return None;
         }
         Some(Self {
-            wave: if current.kind.runs_in_waves() {
-                current.wave
+            wave: if counts_as_wave(operation, current) {
+                current.wave.max(1)
             } else {
                 0
             },

@@ -46,12 +46,15 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
     settle_command(round.state, operation, verdicts)
 }
 
-/// Chooses the first failure that is not a missed deadline, or else the first of all. A node may
-/// miss its deadline before it learns the real cause, such as an outage of the database.
+/// Chooses the failure that says most. A missed deadline says least: a node may miss it before it
+/// learns the real cause, such as an outage of the database.
 fn choose_failure_to_report(step: &Step) -> Option<(&NodeId, &Failure)> {
     step.failed_nodes()
-        .find(|(_, failure)| failure.code != Code::NODE_DEADLINE)
-        .or_else(|| step.failed_nodes().next())
+        .min_by_key(|(_, failure)| match failure.code {
+            Code::REHEARSAL_FAILED => 0,
+            Code::NODE_DEADLINE => 2,
+            _ => 1,
+        })
 }
 
 /// Stops the operation for a failure of `failed_node`, or of no single node.

@@ -69,6 +69,13 @@ pub fn install_after(
     Ok(steps)
 }
 
+/// Steps that only rehearse an upgrade on one node, and then delete its files there.
+pub fn rehearse(node: &NodeId) -> Vec<Step> {
+    [StepKind::Stage, StepKind::Preflight, StepKind::Unstage]
+        .map(|kind| Step::new(kind, NO_WAVE, [node.clone()]))
+        .into()
+}
+
 /// Steps of a removal: detach once per group, disable in waves (nodes with an Admin API first),
 /// purge everywhere.
 ///

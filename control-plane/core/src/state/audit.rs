@@ -312,7 +312,11 @@ fn describe_start(operation: &Operation) -> AuditDraft {
         ""
     };
     AuditDraft {
-        verb: operation.kind.as_str(),
+        verb: if operation.policy.rehearsal_only {
+            "rehearse"
+        } else {
+            operation.kind.as_str()
+        },
         subject: Subject {
             group: operation.group.to_string(),
             plugin: operation.plugin.to_string(),
@@ -375,6 +379,27 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             "operation.settle",
             operation_subject(operation),
             format!("step {step}: {}", join_with_commas(verdicts.keys())),
+        ),
+        Command::AssignRehearsal {
+            operation,
+            step,
+            node,
+        } => AuditDraft::new(
+            "operation.rehearse",
+            operation_subject(operation),
+            format!("step {step}: {node}"),
+        ),
+        Command::ConcludeRehearsal {
+            operation, report, ..
+        } => AuditDraft::new(
+            "operation.rehearsed",
+            operation_subject(operation),
+            format!(
+                "configurations: {} of {}; failures: {}",
+                report.rehearsed,
+                report.configurations,
+                report.failures().count()
+            ),
         ),
         Command::AdvanceCursor {
             operation,

@@ -27,7 +27,10 @@ pub fn ensure_same_content(
     digest: &Digest,
 ) -> Result<(), Rejection> {
     let other = state.releases.values().find(|release| {
-        release.plugin == *plugin && release.version == version && release.digest != *digest
+        release.plugin == *plugin
+            && release.version == version
+            && release.digest != *digest
+            && !is_replaceable(state, release)
     });
     match other {
         None => Ok(()),
@@ -43,6 +46,15 @@ pub fn ensure_same_content(
              the rockspec, or name another with --as-version",
         )),
     }
+}
+
+/// Whether the release is left from a rehearsal that never started, as after Ctrl-C.
+fn is_replaceable(state: &ClusterState, release: &Release) -> bool {
+    release.provisional
+        && !release.retained
+        && state
+            .live_operations()
+            .all(|operation| operation.release != release.digest)
 }
 
 /// Finds the path of a Lua module that keeps one Kong from loading both releases.
@@ -183,6 +195,12 @@ pub(super) fn register_release(
     if !evicts_signatures {
         new_signatures.retain(|signature| has_room_for_signature(state, &release, signature));
     }
+
+    // Any other content of this version is replaceable, or the check above had failed.
+    state.releases.retain(|digest, other| {
+        let has_same_version = other.plugin == release.plugin && other.version == release.version;
+        !(other.provisional && has_same_version && *digest != release.digest)
+    });
 
     // If the same files were registered before, even under another version, that record stays.
     let stored = state.releases.entry(release.digest).or_insert(Release {

@@ -12,7 +12,7 @@ use super::configs::Configs;
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group};
-use super::operation::{Intervention, Operation, OperationKind};
+use super::operation::{Accepted, Intervention, Operation, OperationKind};
 use super::rejections::outdated;
 
 impl ClusterState {
@@ -57,6 +57,7 @@ impl Command {
     pub fn level(&self) -> Level {
         // The first match wins: a command that uses a newer field comes before its plain form.
         match self {
+            Self::RegisterRelease { release } if release.provisional => Level::FIVE,
             Self::RegisterRelease { release }
                 if !release.libraries.is_empty() || !release.runtime().is_lua() =>
             {
@@ -73,6 +74,7 @@ impl Command {
             Self::ChangeNode { change, .. } => level_of_node_change(change),
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
+            Self::AssignRehearsal { .. } | Self::ConcludeRehearsal { .. } => Level::FIVE,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
             Self::AdvanceCursor {
                 checked: Some(_), ..
@@ -128,7 +130,10 @@ impl Command {
 fn level_of_operation(operation: &Operation) -> Level {
     let policy = &operation.policy;
     let is_watched_removal = operation.kind == OperationKind::Remove && policy.is_watched();
-    if !policy.purpose.is_change() {
+    let involves_rehearsal = operation.rehearsal.is_some()
+        || policy.rehearsal_only
+        || policy.accept.contains(&Accepted::Open);
+    if !policy.purpose.is_change() || involves_rehearsal {
         Level::FIVE
     } else if !policy.accept.is_empty() || policy.configs_gone || is_watched_removal {
         Level::FOUR

@@ -298,8 +298,9 @@ pub(super) fn finish(
         return Err(outdated(format!("operation {id} cannot end like that now")));
     }
 
+    let has_changed_group = phase == Phase::Succeeded && !operation.policy.rehearsal_only;
     progress::operation_mut(state, id)?.refused.extend(unserved);
-    if phase == Phase::Succeeded {
+    if has_changed_group {
         // The result names the ephemeral nodes that were missed because they stopped reporting.
         churn::excuse_silent(state, at, id);
     }
@@ -339,7 +340,8 @@ pub(super) fn end(
 
 /// Records the result of the operation in the group, and releases the lock on the plugin.
 fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, phase: Phase) {
-    let succeeded = phase == Phase::Succeeded;
+    // A mere rehearsal leaves the group as a rollback does.
+    let succeeded = phase == Phase::Succeeded && !operation.policy.rehearsal_only;
     if succeeded && let Some(release) = state.releases.get_mut(&operation.release) {
         // Keep the release in the catalogue for a later undo.
         release.retained = true;
@@ -372,7 +374,10 @@ fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
         leftovers::record(group, at, operation, skipped_nodes);
     } else if let Some(plugin) = group.plugins.get_mut(&operation.plugin) {
         plugin.operation = None;
-        plugin.grant = at.grant();
+        // A new grant makes nodes retry what has failed, which may reload their Kongs.
+        if !operation.policy.rehearsal_only {
+            plugin.grant = at.grant();
+        }
         if succeeded {
             plugin.release = Some(operation.release);
             plugin.method = operation.method.clone();

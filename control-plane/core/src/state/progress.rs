@@ -31,7 +31,7 @@ use super::operation::{
 use super::rejections::outdated;
 use super::{churn, configs, entities, fence, interning, maintenance, step_nodes};
 
-fn superseded(id: &OperationId, why: &str) -> Rejection {
+pub(super) fn superseded(id: &OperationId, why: &str) -> Rejection {
     outdated(format!("operation {id}: {why}"))
 }
 
@@ -78,6 +78,17 @@ pub(super) fn dispatch(
     for node in &nodes {
         ensure_dispatchable(state, at, id, current, node)?;
     }
+    ensure_step_may_run(state, operation, step)?;
+    grant_step(state, at, id, step, nodes)
+}
+
+/// Checks the conditions of a dispatch that concern no single node.
+pub(super) fn ensure_step_may_run(
+    state: &ClusterState,
+    operation: &Operation,
+    step: usize,
+) -> Result<(), Rejection> {
+    let id = &operation.id;
     if state.is_group_held(&operation.group) {
         return Err(superseded(
             id,
@@ -88,8 +99,17 @@ pub(super) fn dispatch(
         return Err(superseded(id, "it is paused"));
     }
     batch::ensure_no_sibling_rolls_back(state, operation)?;
-    ensure_earlier_barriers_passed(operation, step)?;
+    ensure_earlier_barriers_passed(operation, step)
+}
 
+/// Gives `nodes` a new grant in the step; the caller has checked everything.
+pub(super) fn grant_step(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    step: usize,
+    nodes: Vec<NodeId>,
+) -> Result<Vec<Event>, Rejection> {
     let operation = operation_mut(state, id)?;
     let current = &mut operation.steps[step];
     current.phase = StepPhase::Running;
@@ -316,6 +336,12 @@ fn ensure_barrier_can_pass(
             id,
             "too many nodes failed for the barrier to be passed",
         ));
+    }
+    if step.kind == StepKind::Preflight
+        && let Some(rehearsal) = &operation.rehearsal
+        && !rehearsal.allows_reload()
+    {
+        return Err(superseded(id, "its rehearsal has not passed"));
     }
     if operation.phase == Phase::Paused || operation.required_approval(from).is_some() {
         return Err(superseded(id, "it is paused"));

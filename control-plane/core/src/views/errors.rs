@@ -122,7 +122,7 @@ impl ViewSources<'_> {
         if let Some(operation) = self
             .state
             .live_operations()
-            .find(|operation| operation.group == *name)
+            .find(|operation| operation.group == *name && !operation.policy.rehearsal_only)
         {
             return (operation.phase != Phase::RollingBack)
                 .then(|| format!("kctl operation abort {}", operation.id));
@@ -227,6 +227,7 @@ impl ViewSources<'_> {
     ) -> Option<String> {
         if let Some(operation) =
             managed_plugin.and_then(|plugin| self.state.operation_on(name, plugin))
+            && !operation.policy.rehearsal_only
         {
             let installs_faulty_release = operation.kind != OperationKind::Remove
                 && operation.phase != Phase::RollingBack

@@ -53,7 +53,11 @@ impl ViewSources<'_> {
         let (old_traffic, new_traffic) = self.traffic(operation).unzip();
         v1::OperationView {
             id: operation.id.to_string(),
-            kind: operation.kind.into(),
+            kind: if operation.policy.rehearsal_only {
+                v1::OperationView::REHEARSAL_KIND.into()
+            } else {
+                operation.kind.into()
+            },
             plugins: vec![operation.plugin.to_string()],
             group: operation.group.to_string(),
             phase: operation.phase.into(),
@@ -92,6 +96,7 @@ impl ViewSources<'_> {
             checked: summary::latest(operation).into(),
             old_traffic,
             new_traffic,
+            rehearsal: self.rehearsal(operation),
         }
     }
 

@@ -100,6 +100,8 @@ pub struct World {
     /// Policy of the next operation. The world overrides the waves, `max_parallel`, `max_failures`
     /// and the node deadline.
     pub policy: Policy,
+    /// Whether the next upgrades are rehearsed.
+    rehearses: bool,
 }
 
 fn plugin() -> PluginName {
@@ -159,6 +161,7 @@ impl World {
             removal_to_undo: None,
             method: Method::Store,
             policy: Policy::default(),
+            rehearses: false,
         };
         for _ in 0..nodes {
             world.join();

@@ -15,6 +15,7 @@ use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPha
 use kctl_shared::operation_log::{self, Line};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
+use kctl_shared::rehearsal_text;
 use kctl_shared::time::Timestamp;
 
 use super::advice::Advice;

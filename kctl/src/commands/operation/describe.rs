@@ -6,10 +6,11 @@ use kctl_shared::attention::join_names;
 use kctl_shared::evidence::describe_rollback;
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
+use kctl_shared::rehearsal_text;
 
 use crate::output::{
-    Printer, build_table, count_states, format_time, render_table, sort_naturally, symbol,
-    with_symbol,
+    Printer, build_table, count_states, format_time, prefix_lines, render_table, sort_naturally,
+    symbol, with_symbol,
 };
 use crate::progress::render_traffic_table;
 
@@ -34,6 +35,10 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
         &["STEP", "WAVE", "PHASE", "NODES"],
         view.steps.iter().map(row),
     )));
+    if let Some(summary) = rehearsal_text::summarize(view) {
+        out.push_str(&format!("{summary}\n"));
+        out.push_str(&prefix_lines("  ", rehearsal_text::list_findings(view)));
+    }
     out.push_str(&render_traffic_table(view));
 
     for excuse in sort_naturally(&view.excused, |excuse| &excuse.node)

@@ -15,7 +15,7 @@ use kctl_shared::proto::v1::{
 use kctl_shared::time::millis;
 
 use super::summary::{describe_stopped_removal, indent_note};
-use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, value_name};
+use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, TargetArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
@@ -60,18 +60,22 @@ pub async fn build_policy(
     ctx: &CommandContext,
     args: &RolloutArgs,
 ) -> Result<RolloutPolicy, Fault> {
-    if !args.probe.is_empty() {
+    if !args.probes.probe.is_empty() {
         ctx.client.require_level(Level::THREE, "--probe").await?;
     }
-    if !args.accept.is_empty() {
+    if args.accept.contains(&AcceptArg::Open) {
+        ctx.client
+            .require_level(Level::FIVE, "--accept open")
+            .await?;
+    } else if !args.accept.is_empty() {
         ctx.client.require_level(Level::FOUR, "--accept").await?;
     }
 
     let probe = |request: &String| Probe {
         request: request.clone(),
-        host: args.probe_host.clone().unwrap_or_default(),
-        headers: args.probe_header.clone(),
-        status: args.probe_status.unwrap_or_default(),
+        host: args.probes.probe_host.clone().unwrap_or_default(),
+        headers: args.probes.probe_header.clone(),
+        status: args.probes.probe_status.unwrap_or_default(),
     };
     Ok(RolloutPolicy {
         no_traffic_check: args.watch.no_traffic_check,
@@ -80,7 +84,7 @@ pub async fn build_policy(
             .iter()
             .map(|effect| value_name(Some(*effect)))
             .collect(),
-        probes: args.probe.iter().map(probe).collect(),
+        probes: args.probes.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
         waves: args.waves.clone(),
         max_parallel: args.max_parallel.clone().unwrap_or_default(),

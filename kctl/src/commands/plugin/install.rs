@@ -13,6 +13,7 @@
 pub mod check;
 mod instances;
 pub mod options;
+pub mod rehearse;
 mod resolve;
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
+use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::proto::v1::{
     BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted,
 };
@@ -67,6 +69,9 @@ pub async fn roll_out(
     // The lock file (`--lock`) lists the rocks of the whole command. One of the plugins carries it.
     let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let plugins = check(ctx, plugins, options).await?;
+    if options.request.rehearse {
+        return rehearse::run(ctx, plugins, options).await;
+    }
     if !options.flow.dry_run {
         if let Some(lock) = &lock {
             lock.ensure_writable()?;
@@ -133,10 +138,26 @@ async fn group_has_releases(ctx: &CommandContext, group: &str, plugins: &[Checke
 }
 
 pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
+    let provisional = false;
+    upload_as(ctx, plugins, provisional).await
+}
+
+/// A `provisional` release does not use up its version.
+async fn upload_as(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+    provisional: bool,
+) -> Result<(), Fault> {
     for CheckedPlugin { package, signature } in plugins {
         let artifact = Bytes::from(package.to_artifact());
         let response = ctx.client.call(|channel| {
-            let messages = tokio_stream::iter(messages(package, &artifact, signature));
+            let messages = messages(package, &artifact, signature).map(move |mut message| {
+                if let Some(Part::Header(header)) = &mut message.part {
+                    header.provisional = provisional;
+                }
+                message
+            });
+            let messages = tokio_stream::iter(messages);
             async move {
                 Ok(ArtifactApi::over(channel)
                     .upload(messages)
@@ -200,6 +221,7 @@ pub async fn start(
         request_id: request_id.clone(),
         installs: plugins.iter().map(request).collect(),
         dry_run,
+        rehearse: options.request.rehearse,
     };
     Ok(Accepted::Batch(
         ctx.client.unary(PluginApi::install_batch, batch).await?,

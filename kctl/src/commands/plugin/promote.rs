@@ -14,7 +14,7 @@ use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
 use super::change::{build_policy, group_name, parse_target};
 use super::install::check::{Candidate, check_for_group, print_contents};
 use super::install::options::parse_method;
-use super::install::{InstallOptions, follow, start, upload};
+use super::install::{InstallOptions, follow, rehearse, start, upload};
 use super::release::{self, ensure_settled};
 use super::{catalogue, sign};
 use crate::cli::{PromoteArgs, value_name};
@@ -77,6 +77,9 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     // The cluster stores these releases and their signatures already. Only a new signature needs an
     // upload.
     let plugins = check_for_group(ctx, candidates, &options).await?;
+    if args.rehearse {
+        return rehearse::run(ctx, plugins, &options).await;
+    }
     if args.signature.is_some() && !options.flow.dry_run {
         upload(ctx, &plugins).await?;
     }
@@ -146,6 +149,7 @@ async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<Inst
         },
         allow_downgrade: args.allow_downgrade,
         force_config: args.force_config,
+        rehearse: args.rehearse,
         method: value_name(method),
         place,
         make: args.method.make,
@@ -182,6 +186,7 @@ async fn collect_source_warnings(
     let newest = operation::fetch_operations(ctx, request)
         .await?
         .into_iter()
+        .filter(|view| !view.is_rehearsal_only())
         .find(|view| view.group == *group && view.plugins.contains(name));
     if let Some(failed) =
         newest.filter(|view| view.phase != Phase::Succeeded && view.digest != source.digest)

@@ -6,6 +6,7 @@ use kctl_shared::attention::join_names;
 use kctl_shared::operation::{NodeResult, OperationKind, StepKind, StepPhase};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::OperationView;
+use kctl_shared::rehearsal_text;
 
 /// The sentence about what was checked on traffic, with a space before it.
 pub fn describe_traffic_check(view: &OperationView) -> String {
@@ -29,8 +30,11 @@ pub fn describe_install(plugin: &str, view: Option<&OperationView>, note: &str) 
         "" => " Safe to attach to routes.".into(),
         note => format!(" {note}"),
     };
+    let rehearsal = rehearsal_text::summarize(view)
+        .map(|summary| format!(" {summary}"))
+        .unwrap_or_default();
     format!(
-        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}).{next}{}\n",
+        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}).{next}{rehearsal}{}\n",
         view.plugins.join(" "),
         view.version,
         plural::count(all, "node"),

@@ -82,6 +82,7 @@ pub(crate) fn find_last_revert(
         .operations
         .values()
         .filter(|operation| operation.group == *group && operation.phase != Phase::Succeeded)
+        .filter(|operation| !operation.policy.rehearsal_only)
         .filter_map(|operation| operation.finished_at)
         .max();
     rolled_back_at.max(configs_undone_at)

@@ -353,6 +353,7 @@ fn list_reverted_changes(
         .operations
         .values()
         .filter(move |operation| operation.group == *group && operation.phase != Phase::Succeeded)
+        .filter(|operation| !operation.policy.rehearsal_only)
         .filter_map(|operation| Some(operation.created_at..operation.finished_at?));
 
     // All groups count here, because data planes may be in another group than their configurations.

@@ -135,6 +135,7 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
 fn can_affect_configs(group: &Group, operation: &Operation) -> bool {
     let is_rolling_back = operation.phase == Phase::RollingBack;
     match operation.kind {
+        _ if operation.policy.rehearsal_only => false,
         // An aborted removal brings the configurations back.
         OperationKind::Remove => is_rolling_back,
         // Of all installs, only the successful undo of a removal does.

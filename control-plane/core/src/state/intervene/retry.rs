@@ -11,7 +11,7 @@ use crate::state::command::{LogStamp, Rejection};
 use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
-use crate::state::operation::{NodeStep, Operation, Phase, Step, StepPhase};
+use crate::state::operation::{NodeStep, Operation, Phase, Rehearsal, Step, StepPhase};
 use crate::state::progress::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::rejections::outdated;
 
@@ -51,6 +51,13 @@ pub(super) fn retry(
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
     replace_remaining_steps(operation, at, from, steps);
+    if operation
+        .rehearsal
+        .as_ref()
+        .is_some_and(Rehearsal::has_failed)
+    {
+        operation.rehearsal = Some(Rehearsal::Due);
+    }
     unpause(operation);
     maintenance::drop_non_staying_nodes(state, id);
     state.generation = at.index;

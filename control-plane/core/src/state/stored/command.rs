@@ -17,6 +17,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,9 @@ use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::members::MemberAddress;
 use super::model::{NodeFacts, Release, SealingKey};
-use super::operation::{Intervention, Operation, PauseCause, Phase, RequestKey, Step, Verdict};
+use super::operation::{
+    Intervention, Operation, PauseCause, Phase, Rehearser, RequestKey, Step, Verdict,
+};
 use super::sealing::Sealing;
 
 /// The position of a command in the log, and the time at which it was proposed. `apply` never lets
@@ -73,6 +76,20 @@ pub enum Command {
         operation: OperationId,
         step: usize,
         nodes: Vec<NodeId>,
+    },
+    /// Dispatches the preflight to one node, together with the rehearsal. A node that has passed
+    /// the preflight repeats it.
+    AssignRehearsal {
+        operation: OperationId,
+        step: usize,
+        node: NodeId,
+    },
+    /// Stores the report of `rehearser`. Without one, the report says why no node rehearsed.
+    ConcludeRehearsal {
+        operation: OperationId,
+        step: usize,
+        rehearser: Option<Rehearser>,
+        report: RehearsalReport,
     },
     /// Records the verdicts on nodes of the current step.
     Settle {
@@ -290,6 +307,9 @@ pub enum Event {
         operation: OperationId,
         step: usize,
         nodes: Vec<NodeId>,
+    },
+    RehearsalConcluded {
+        operation: OperationId,
     },
     BarrierPassed {
         operation: OperationId,

@@ -373,6 +373,10 @@ pub struct Release {
     /// An operation with this release has succeeded once, so it stays in the catalogue for a later
     /// undo.
     pub retained: bool,
+    /// It was uploaded for a rehearsal. While it is unused, other content may take its version.
+    /// From feature level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub provisional: bool,
     /// Modules that travel with it beside its own directory, paths relative to a Lua root.
     #[serde(default)]
     pub extras: Vec<FileEntry>,

@@ -16,6 +16,7 @@
 mod details;
 mod intervention;
 mod policy;
+mod rehearsal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub use intervention::{
 };
 pub use kctl_shared::operation::{OperationKind, Phase, StepKind, StepPhase};
 pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
+pub use rehearsal::{Rehearsal, Rehearser};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -110,6 +112,9 @@ pub struct Operation {
     /// Which ephemeral nodes have gone during the operation. `None` if it has met no such node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub churn: Option<Churn>,
+    /// `None` if the operation needs no rehearsal. From feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<Rehearsal>,
 }
 
 /// The node that reads and deletes plugin entities for the operation, under a lease.

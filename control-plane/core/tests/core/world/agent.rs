@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
+use kctl_shared::rehearsal::RehearsalReport;
+use kctl_shared::rehearsal_text::describe_failure;
 use kctl_shared::spec::{
     Entity, EntityReport, EntityTask, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus,
     PluginSpec, PluginStatus, ReleaseRef, Stage,
@@ -38,6 +40,9 @@ pub struct Agent {
     preflighted: BTreeMap<Grant, ReleaseRef>,
     pub failures: BTreeMap<Grant, Failure>,
     pub task: Option<EntityReport>,
+    /// What the next rehearsal finds, and the reports of the past ones.
+    pub finds: RehearsalReport,
+    rehearsals: BTreeMap<Grant, RehearsalReport>,
 
     /// The test sets this to give the node traffic.
     pub answers: Option<Answers>,
@@ -192,12 +197,27 @@ impl Agent {
         } else if let Some(release) = &spec.preflight
             && !self.preflighted.contains_key(&spec.grant)
         {
-            self.preflighted.insert(spec.grant, release.clone());
+            self.preflight(spec.grant, release);
         } else if self.loaded != spec.enabled {
             self.reload(spec, is_plugin_in_use);
         } else if self.old_workers == 0 {
             self.staged.retain(|release| spec.staged.contains(release));
         }
+    }
+
+    fn preflight(&mut self, grant: Grant, release: &ReleaseRef) {
+        if self
+            .spec
+            .as_ref()
+            .is_some_and(|spec| !spec.rehearsals.is_empty())
+        {
+            self.rehearsals.insert(grant, self.finds.clone());
+            if let Some(failure) = describe_failure(&plugin(), &self.finds) {
+                self.failures.insert(grant, failure);
+                return;
+            }
+        }
+        self.preflighted.insert(grant, release.clone());
     }
 
     fn reload(&mut self, spec: &PluginSpec, is_plugin_in_use: bool) {
@@ -294,6 +314,7 @@ impl Agent {
             loaded: self.loaded.clone(),
             staged: self.staged.clone(),
             preflighted: self.preflighted.get(&grant).cloned(),
+            rehearsal: self.rehearsals.get(&grant).cloned().map(Box::new),
             failure: self.failures.get(&grant).cloned(),
             old_workers: self.old_workers,
             ..PluginStatus::default()

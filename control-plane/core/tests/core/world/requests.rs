@@ -11,11 +11,15 @@ use std::collections::BTreeMap;
 use kctl_core::rollout::runbook;
 use kctl_core::state::maintenance::{GroupChange, NodeChange};
 use kctl_core::state::model::{Release, Target};
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind};
+use kctl_core::state::operation::{
+    Operation, OperationKind, Phase, Policy, Rehearsal, Step, StepKind,
+};
 use kctl_core::state::{ClusterState, Command, apply, ensure_no_conflict};
 use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::time::Timestamp;
 
 use super::{AdminApi, World, group, log_stamp, node, plugin};
@@ -32,13 +36,28 @@ impl World {
         let previous = self.installed_release();
         let nodes = self.nodes();
         let waves = self.waves();
-        let steps = runbook::install(&self.state, &nodes, &waves).unwrap();
+        let steps = if self.policy.rehearsal_only {
+            runbook::rehearse(&nodes[0])
+        } else {
+            runbook::install(&self.state, &nodes, &waves).unwrap()
+        };
         let kind = if previous.is_some() {
             OperationKind::Upgrade
         } else {
             OperationKind::Install
         };
         self.start_operation(kind, digest, previous, steps, waves);
+    }
+
+    /// Has upgrades rehearsed from now on, with this result on any node.
+    pub fn rehearse_with(&mut self, report: &RehearsalReport) {
+        self.rehearses = true;
+        for (node, agent) in &mut self.agents {
+            agent.finds = report.clone();
+            if let Some(report) = self.fleet.reports.get_mut(node) {
+                report.build.level = Some(Level::SUPPORTED);
+            }
+        }
     }
 
     /// Starts a removal from all nodes.
@@ -265,6 +284,7 @@ impl World {
             allow_downgrade: true,
             force_config: false,
             churn: None,
+            rehearsal: (self.rehearses && kind == OperationKind::Upgrade).then_some(Rehearsal::Due),
         };
         let command = Command::StartOperation {
             operation: Box::new(operation),
@@ -324,6 +344,7 @@ fn empty_release(
         files: Vec::new(),
         registered_at,
         retained: false,
+        provisional: false,
         signatures: Default::default(),
         origin: None,
         libraries: Vec::new(),

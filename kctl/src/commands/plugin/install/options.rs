@@ -12,7 +12,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::{build_install_request, build_policy, parse_target};
 use crate::fail::{CliError, Outcome};
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct InstallOptions {
     /// What the requests of all plugins have in common.
     pub request: InstallRequest,
@@ -56,6 +56,7 @@ impl InstallOptions {
             target: Some(target),
             allow_downgrade: args.allow_downgrade,
             force_config: args.force_config,
+            rehearse: args.rehearse,
             method: value_name(method),
             place,
             make: args.method.make,

@@ -69,6 +69,7 @@ pub fn register_release(number: usize) -> Command {
             files: (0..FILES_PER_RELEASE).map(file).collect(),
             registered_at: START_TIME,
             retained: false,
+            provisional: false,
             signatures: Default::default(),
             origin: None,
             libraries: Vec::new(),
@@ -143,6 +144,7 @@ fn install_operation(number: usize, nodes: usize) -> Operation {
         allow_downgrade: false,
         force_config: false,
         churn: None,
+        rehearsal: None,
         batch: Default::default(),
     }
 }

@@ -212,15 +212,18 @@ impl Model {
             Command::Install
             | Command::InstallBroken
             | Command::CanaryAndAbort
+            | Command::Try
             | Command::Apply => true,
             Command::Restart => !self.history.is_empty(),
             Command::Enable => false,
             Command::SetKey | Command::SetIdleKey | Command::Disable | Command::Remove => {
                 is_installed
             }
-            Command::InstallThrowing | Command::HarmAndUndo | Command::DetachAndAbort => {
-                runs_on_busy_route
-            }
+            Command::InstallThrowing
+            | Command::FailRehearsal
+            | Command::DryRun
+            | Command::HarmAndUndo
+            | Command::DetachAndAbort => runs_on_busy_route,
             Command::ChangeSchema => is_installed && self.setup.language == Language::Lua,
             Command::SetExtra => runs_on_busy_route && self.has_extra(),
             Command::ResetExtra => self.chosen_extra().is_some(),
@@ -279,6 +282,9 @@ impl Model {
             | Command::CanaryAndAbort
             | Command::UndoAndAbort
             | Command::DetachAndAbort
+            | Command::FailRehearsal
+            | Command::DryRun
+            | Command::Try
             | Command::Restart => {}
         }
         self.step += 1;

@@ -76,8 +76,14 @@ word_enum! {
         Install = "install",
         /// Upgrades to a schema that gains or loses the field `extra`.
         ChangeSchema = "change-schema",
-        /// The release throws on every request, under traffic.
+        /// The release throws on every request, under traffic. It is not rehearsed.
         InstallThrowing = "install-throwing",
+        /// The release throws on every request, and its rehearsal stops it.
+        FailRehearsal = "fail-rehearsal",
+        /// `--dry-run --rehearse` of a throwing release, under the version of the next command.
+        DryRun = "dry-run",
+        /// `kctl plugin try` of a new release.
+        Try = "try",
         /// The release fails when Kong starts it.
         InstallBroken = "install-broken",
         /// A throwing release reaches all nodes unchecked, and the user undoes it.

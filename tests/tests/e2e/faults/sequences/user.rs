@@ -25,6 +25,8 @@ const TIMEOUT: &str = "100s";
 const MAX_OLD_WORKER_SETS: usize = 4;
 /// Enough requests for kctl to see that a node has traffic.
 const WARM_UP_REQUESTS: u64 = 40;
+/// The options with which a release is checked on traffic, but not rehearsed.
+const UNREHEARSED: [&str; 2] = ["--preflight", "parse"];
 
 pub struct User {
     /// For each change of the release, one websocket to every proxy. This field is first, so that
@@ -94,7 +96,7 @@ impl User {
         let _clients = self.start_clients();
         self.install(
             self.model.new_release(Some(Flaw::Throws)),
-            &["--detach"],
+            &[&["--detach"], &UNREHEARSED[..]].concat(),
             SUCCESS,
         );
         self.gateway
@@ -171,6 +173,15 @@ impl User {
             Command::InstallThrowing => {
                 self.install_throwing(before.new_release_with_extra(Some(Flaw::Throws)))
             }
+            Command::FailRehearsal => {
+                self.assert_rehearsal_fails(before.new_release(Some(Flaw::Throws)), &[])
+            }
+            Command::DryRun => {
+                // The next command may install other content under this version.
+                let release = self.model.new_release(Some(Flaw::Throws));
+                self.assert_rehearsal_fails(release, &["--dry-run", "--rehearse"]);
+            }
+            Command::Try => self.try_release(before.new_release(None), &key),
             Command::InstallBroken => {
                 let unchecked = ["--no-lint", "--preflight", "parse"];
                 self.install(
@@ -224,10 +235,30 @@ impl User {
         );
     }
 
+    fn assert_rehearsal_fails(&mut self, release: Release, options: &[&str]) {
+        // The plugin in Go throws only for a request with the right key.
+        let header = format!("x-key: {}", self.model.config(Route::Busy).unwrap().key);
+        let probe = ["--probe", "GET /r", "--probe-header", &header];
+        self.install(release, &[options, &probe].concat(), OPERATION_FAILED);
+        assert!(
+            self.output.contains("REHEARSAL_FAILED"),
+            "the rehearsal did not stop the release\n{}",
+            self.output
+        );
+    }
+
+    /// `kctl plugin try` takes neither `--local` nor `--timeout`.
+    fn try_release(&mut self, release: Release, key: &str) {
+        let source = self.write_source(release);
+        let args = ["plugin", "try", &source, key];
+        self.command_lines.push(format!("kctl {}", args.join(" ")));
+        self.output += &self.gateway.cluster().kctl(&args).ok();
+    }
+
     /// Installs a throwing release while clients send requests, so that the install fails.
     fn install_throwing(&mut self, release: Release) {
         let clients = self.start_clients();
-        self.install(release, &[], OPERATION_FAILED);
+        self.install(release, &UNREHEARSED, OPERATION_FAILED);
         if let [first, .., last] = clients.take_errors()[..] {
             println!("clients got errors for {:.1?}", last - first);
         }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Purpose;
@@ -58,6 +59,10 @@ pub struct Policy {
     pub configs_gone: bool,
     #[serde(default, skip_serializing_if = "Purpose::is_change")]
     pub purpose: Purpose,
+    /// `--dry-run --rehearse`: the operation deletes the release's files after the preflight, and
+    /// its success changes nothing in the group. From feature level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearsal_only: bool,
 }
 
 impl Policy {
@@ -74,6 +79,8 @@ word_enum! {
         /// More answers with 4xx.
         Rejections = "4xx",
         Slower = "slower",
+        /// Denied requests pass in the rehearsal. From feature level 5.
+        Open = "open",
     }
 }
 
@@ -135,6 +142,16 @@ impl Operation {
         let failures = step.failed_nodes().count();
         if failures == 0 {
             return None;
+        }
+        // A rehearsal judges the release and not the node, so the others cannot go on either.
+        if step
+            .failed_nodes()
+            .any(|(_, failure)| failure.code == Code::REHEARSAL_FAILED)
+        {
+            return Some(match self.policy.on_failure {
+                OnFailure::Pause => OnFailure::Pause,
+                OnFailure::Rollback | OnFailure::Continue => OnFailure::Rollback,
+            });
         }
         let are_tolerated = failures <= self.policy.max_failures && !self.has_no_node_left();
         if are_tolerated {

@@ -1,0 +1,231 @@
+//! Chooses the node that rehearses an upgrade, and keeps the preflight step open for its report.
+//!
+//! If that node drops out, another one takes over. If none can, the upgrade goes on, and its report
+//! says why it was not rehearsed. A report with a failure stops the upgrade, whatever becomes of
+//! the node that sent it.
+
+use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
+use kctl_shared::name::NodeId;
+use kctl_shared::rehearsal::RehearsalReport;
+use kctl_shared::rehearsal_text::describe_failure;
+use kctl_shared::spec::{Failure, KongFacts, KongRole, NodeStatus};
+use kctl_shared::time::Timestamp;
+
+use super::fleet::{Fleet, Liveness};
+use super::gate::WaveGate;
+use super::on_failure::pause_or_roll_back;
+use super::{PlanningRound, batch, limits};
+use crate::state::command::Command;
+use crate::state::model::ClusterState;
+use crate::state::operation::{
+    OnFailure, Operation, Rehearsal, Rehearser, Step, StepKind, Verdict,
+};
+
+/// Why a node cannot rehearse. The further down, the closer the node is to being able.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    Unavailable,
+    OtherRelease,
+    OldAgent,
+}
+
+impl Obstacle {
+    /// Continues "not rehearsed, because", if no node does better.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Unavailable => "no node with a running Kong is available",
+            Self::OtherRelease => "no available node runs the former release",
+            Self::OldAgent => "the agents run an older kctl",
+        }
+    }
+}
+
+/// How well a Kong suits a rehearsal, the best first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Suitability {
+    /// It can list the routes, and has the settings with which clients are served.
+    ProxyWithAdminApi,
+    ControlPlane,
+    Other,
+}
+
+impl Suitability {
+    fn of(kong: &KongFacts) -> Self {
+        match kong.role {
+            _ if !kong.has_admin_api => Self::Other,
+            KongRole::DataPlane => Self::Other,
+            KongRole::ControlPlane => Self::ControlPlane,
+            _ => Self::ProxyWithAdminApi,
+        }
+    }
+}
+
+/// Chooses the best of `nodes`. Among equals, that is one which starts a scratch Kong anyway.
+///
+/// # Errors
+/// The obstacle of the node that came closest.
+pub fn choose_node<'a>(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    operation: &Operation,
+    nodes: impl Iterator<Item = &'a NodeId>,
+) -> Result<&'a NodeId, Obstacle> {
+    let assess = |node: &NodeId| {
+        let is_available = fleet.is_kong_running(node, now) && !state.is_held(node);
+        let status = fleet
+            .status(node)
+            .filter(|_| is_available)
+            .ok_or(Obstacle::Unavailable)?;
+        if !runs_former_release(operation, status) {
+            return Err(Obstacle::OtherRelease);
+        }
+        if fleet.level(node) < Some(Level::FIVE) {
+            return Err(Obstacle::OldAgent);
+        }
+        Ok(Suitability::of(&status.kong))
+    };
+
+    let mut closest = Obstacle::Unavailable;
+    let mut candidates = Vec::new();
+    for node in nodes {
+        match assess(node) {
+            // `false` sorts first.
+            Ok(suitability) => {
+                candidates.push((suitability, !operation.needs_scratch_kong_on(node), node))
+            }
+            Err(obstacle) => closest = closest.max(obstacle),
+        }
+    }
+    let (_, _, best) = candidates.into_iter().min().ok_or(closest)?;
+    Ok(best)
+}
+
+/// Whether the node runs the code that the operation replaces: kctl's former release, or else a
+/// different copy that was installed by hand.
+pub fn runs_former_release(operation: &Operation, status: &NodeStatus) -> bool {
+    let Some(previous) = operation.previous else {
+        return status
+            .found
+            .iter()
+            .any(|copy| copy.plugin == operation.plugin && copy.digest != Some(operation.release));
+    };
+    status
+        .plugins
+        .get(&operation.plugin)
+        .and_then(|plugin| plugin.loaded.as_ref())
+        .is_some_and(|loaded| loaded.digest == previous)
+}
+
+/// Gives the rehearsal to a node, if it needs one and the best one is free.
+pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    if !rehearsal_in(round, step)?.needs_node(step) {
+        return None;
+    }
+    let must_wait = batch::check_siblings_caught_up(round, step).is_some()
+        || limits::check_group_open(round, step.kind).is_some()
+        || find_unheard_node(round, step).is_some();
+    if must_wait {
+        return None;
+    }
+    let node = choose_in_step(round, step).ok()?;
+    let is_free = step.acting_nodes().all(|acting| acting != node);
+    is_free.then(|| Command::AssignRehearsal {
+        operation: round.operation.id.clone(),
+        step: round.operation.cursor,
+        node: node.clone(),
+    })
+}
+
+pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    let Rehearsal::Running(rehearser) = rehearsal_in(round, step)? else {
+        return None;
+    };
+    let answer = round.answer(&rehearser.node, rehearser.grant)?;
+    let report = answer.rehearsal.as_deref()?.clone();
+    Some(conclude_command(round, Some(rehearser), report))
+}
+
+/// Stops an operation for which no failed node is left to do so: the node of a failed rehearsal
+/// was excused or has gone, or a dry run has lost its only node.
+pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    let operation = round.operation;
+    let has_lost_only_node =
+        operation.policy.rehearsal_only && step.kind != StepKind::Unstage && step.nodes.is_empty();
+    let failure = if has_lost_only_node {
+        Failure::new(
+            Code::NO_NODES,
+            "the node of the rehearsal has left; repeat the command",
+        )
+    } else {
+        describe_failure(&operation.plugin, rehearsal_in(round, step)?.report()?)?
+    };
+    (!step.has_open_nodes()).then(|| pause_or_roll_back(round, OnFailure::Rollback, failure, None))
+}
+
+/// Keeps the barrier closed until there is a report. All nodes have their verdicts by now.
+pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+    let Some(rehearsal) = rehearsal_in(round, step).filter(|it| it.report().is_none()) else {
+        return WaveGate::Open;
+    };
+    if !rehearsal.needs_node(step) {
+        let report = RehearsalReport::not_rehearsed(0, "the node's agent sent no report");
+        return WaveGate::Closed(Some(conclude_command(round, rehearsal.rehearser(), report)));
+    }
+    if let Some(node) = find_unheard_node(round, step) {
+        let message = format!("{node} has not reported to the new leader yet");
+        return WaveGate::Closed(round.wait_for(node, Code::IN_PROGRESS, message));
+    }
+    if let Some(hold) = limits::check_group_open(round, step.kind) {
+        return WaveGate::Closed(round.wait(hold));
+    }
+    let command = choose_in_step(round, step).err().map(|obstacle| {
+        conclude_command(
+            round,
+            None,
+            RehearsalReport::not_rehearsed(0, obstacle.reason()),
+        )
+    });
+    WaveGate::Closed(command)
+}
+
+/// The operation's rehearsal, if `step` is the one that includes it.
+fn rehearsal_in<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<&'a Rehearsal> {
+    let rehearsal = round.operation.rehearsal.as_ref()?;
+    (step.kind == StepKind::Preflight).then_some(rehearsal)
+}
+
+fn choose_in_step<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Result<&'a NodeId, Obstacle> {
+    choose_node(
+        round.state,
+        round.fleet,
+        round.now,
+        round.operation,
+        remaining_nodes(step),
+    )
+}
+
+/// A node that a new leader knows nothing about yet. It may be the best one.
+fn find_unheard_node<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Option<&'a NodeId> {
+    remaining_nodes(step).find(|node| round.fleet.liveness(node, round.now) == Liveness::Unknown)
+}
+
+fn remaining_nodes(step: &Step) -> impl Iterator<Item = &NodeId> {
+    step.entries()
+        .filter(|(_, entry)| matches!(entry.verdict, None | Some(Verdict::Verified)))
+        .map(|(node, _)| node)
+}
+
+fn conclude_command(
+    round: &PlanningRound<'_>,
+    rehearser: Option<&Rehearser>,
+    report: RehearsalReport,
+) -> Command {
+    Command::ConcludeRehearsal {
+        operation: round.operation.id.clone(),
+        step: round.operation.cursor,
+        rehearser: rehearser.cloned(),
+        report,
+    }
+}

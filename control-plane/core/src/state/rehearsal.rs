@@ -1,0 +1,85 @@
+//! Records which node rehearses an upgrade, and what it found.
+
+use std::sync::Arc;
+
+use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::rehearsal::RehearsalReport;
+
+use super::command::{Event, LogStamp, Rejection};
+use super::model::ClusterState;
+use super::operation::{Operation, Rehearsal, Rehearser, StepKind, Verdict};
+use super::progress::{
+    ensure_step_may_run, grant_step, operation_at_step, operation_mut, superseded,
+};
+
+pub(super) fn assign(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    step: usize,
+    node: NodeId,
+) -> Result<Vec<Event>, Rejection> {
+    let operation = operation_at_step(state, id, step)?;
+    let preflight = &operation.steps[step];
+    if !unfinished_rehearsal(operation, step)?.needs_node(preflight) {
+        return Err(superseded(id, "another node rehearses it"));
+    }
+    let is_free = preflight
+        .nodes
+        .get(&node)
+        .is_some_and(|entry| match &entry.verdict {
+            None => entry.grant.is_none(),
+            Some(verdict) => *verdict == Verdict::Verified,
+        });
+    if !is_free || state.is_held(&node) {
+        return Err(superseded(id, &format!("node {node} cannot rehearse it")));
+    }
+    ensure_step_may_run(state, operation, step)?;
+
+    let operation = operation_mut(state, id)?;
+    // A node that takes over loses its verdict, so that the barrier waits for it again.
+    operation.steps[step]
+        .nodes
+        .insert(node.clone(), Arc::default());
+    operation.rehearsal = Some(Rehearsal::Running(Rehearser {
+        node: node.clone(),
+        grant: at.grant(),
+    }));
+    grant_step(state, at, id, step, vec![node])
+}
+
+pub(super) fn conclude(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    step: usize,
+    rehearser: Option<Rehearser>,
+    report: RehearsalReport,
+) -> Result<Vec<Event>, Rejection> {
+    let operation = operation_at_step(state, id, step)?;
+    let rehearsal = unfinished_rehearsal(operation, step)?;
+    let is_current = match &rehearser {
+        Some(rehearser) => rehearsal.rehearser() == Some(rehearser),
+        None => rehearsal.needs_node(&operation.steps[step]),
+    };
+    if !is_current {
+        return Err(superseded(id, "another node rehearses it"));
+    }
+
+    operation_mut(state, id)?.rehearsal = Some(Rehearsal::Finished { rehearser, report });
+    // The spec of a node that has dropped out may lose the task.
+    state.generation = at.index;
+    Ok(vec![Event::RehearsalConcluded {
+        operation: id.clone(),
+    }])
+}
+
+fn unfinished_rehearsal(operation: &Operation, step: usize) -> Result<&Rehearsal, Rejection> {
+    let is_preflight = operation.steps[step].kind == StepKind::Preflight;
+    operation
+        .rehearsal
+        .as_ref()
+        .filter(|rehearsal| is_preflight && rehearsal.report().is_none())
+        .ok_or_else(|| superseded(&operation.id, "it waits for no rehearsal"))
+}

@@ -1,0 +1,68 @@
+//! The view of an operation's rehearsal.
+
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1;
+use kctl_shared::rehearsal::{Difference, Gap};
+
+use super::ViewSources;
+use crate::state::operation::{Operation, Rehearsal, TrafficCheck};
+
+impl ViewSources<'_> {
+    pub(super) fn rehearsal(&self, operation: &Operation) -> Option<v1::RehearsalView> {
+        // Below feature level 5, the operation cannot even store that it was not rehearsed.
+        let lacks_level = self.state.feature_level < Level::FIVE
+            && operation
+                .previous
+                .is_some_and(|previous| previous != operation.release)
+            && operation.undo_to.is_none()
+            && operation.policy.traffic == TrafficCheck::Enforce;
+        if lacks_level {
+            return Some(build_view(&Rehearsal::skipped(
+                "a member runs an older kctl",
+            )));
+        }
+        operation.rehearsal.as_ref().map(build_view)
+    }
+}
+
+fn build_view(rehearsal: &Rehearsal) -> v1::RehearsalView {
+    let node = rehearsal
+        .rehearser()
+        .map(|rehearser| rehearser.node.to_string())
+        .unwrap_or_default();
+    let Some(report) = rehearsal.report() else {
+        return v1::RehearsalView {
+            node,
+            ..Default::default()
+        };
+    };
+    v1::RehearsalView {
+        finished: true,
+        node,
+        configurations: report.configurations,
+        rehearsed: report.rehearsed,
+        differences: report.differences.iter().map(difference_view).collect(),
+        omitted: report.omitted,
+        gaps: report.gaps.iter().map(gap_view).collect(),
+    }
+}
+
+fn difference_view(difference: &Difference) -> v1::DifferenceView {
+    v1::DifferenceView {
+        severity: difference.severity.into(),
+        kind: difference.kind.into(),
+        place: difference.place.clone(),
+        request: difference.request.clone(),
+        change: difference.change.clone(),
+        repeats: difference.repeats,
+        message: difference.to_string(),
+    }
+}
+
+fn gap_view(gap: &Gap) -> v1::GapView {
+    v1::GapView {
+        place: gap.place.clone(),
+        reason: gap.reason.clone(),
+        message: gap.to_string(),
+    }
+}

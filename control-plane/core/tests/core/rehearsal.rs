@@ -1,0 +1,249 @@
+//! Tests which node rehearses an upgrade, what its report decides, and the dry run.
+
+use kctl_core::desired::node_spec;
+use kctl_core::state::Command;
+use kctl_core::state::model::Release;
+use kctl_core::state::operation::{OnFailure, Phase, Rehearsal, StepKind};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
+use kctl_shared::name::NodeId;
+use kctl_shared::proto::agent as pb;
+use kctl_shared::rehearsal::{Difference, DifferenceKind, RehearsalReport, Severity};
+use kctl_shared::spec::{KongFacts, KongRole, KongState, NodeSpec};
+
+use crate::people::ActionCounts;
+use crate::world::{World, node};
+
+const NODES: usize = 4;
+/// The only node without an Admin API in the state, so it is the first wave.
+const CANARY: usize = 2;
+
+fn passed() -> RehearsalReport {
+    RehearsalReport {
+        configurations: 2,
+        rehearsed: 2,
+        ..RehearsalReport::default()
+    }
+}
+
+fn failed() -> RehearsalReport {
+    let opened = Difference {
+        severity: Severity::Failure,
+        kind: DifferenceKind::Opened,
+        place: "route pay".into(),
+        request: "GET".into(),
+        change: "401 → 200".into(),
+        repeats: 0,
+    };
+    RehearsalReport {
+        differences: vec![opened],
+        ..passed()
+    }
+}
+
+/// A group that runs 1.0.0, and whose rehearsals end with `report`.
+fn world_that_finds(seed: u64, report: &RehearsalReport) -> World {
+    let mut world = World::new(seed, NODES);
+    world.install("1.0.0");
+    world.finish();
+    world.rehearse_with(report);
+    world
+}
+
+fn rehearsal(world: &World) -> &Rehearsal {
+    world.operation().rehearsal.as_ref().unwrap()
+}
+
+fn upgrade_until_assigned(world: &mut World) -> NodeId {
+    world.install("2.0.0");
+    world.run_until("a rehearser", |world| {
+        rehearsal(world).rehearser().is_some()
+    });
+    rehearsal(world).rehearser().unwrap().node.clone()
+}
+
+fn has_reloaded(world: &World) -> bool {
+    !world
+        .operation()
+        .dispatched_nodes(&[StepKind::Enable])
+        .is_empty()
+}
+
+fn assert_stopped(world: &World) {
+    assert_eq!(world.error().code, Code::REHEARSAL_FAILED);
+    assert!(world.error().message.contains("--accept open"));
+    assert_eq!(rehearsal(world).report(), Some(&failed()));
+    assert!(!has_reloaded(world));
+    world.assert_running_everywhere("1.0.0");
+}
+
+#[test]
+fn only_the_canary_gets_the_task_and_its_hash_stays() {
+    let mut world = world_that_finds(1, &passed());
+    assert_eq!(upgrade_until_assigned(&mut world), node(CANARY));
+    for n in 0..NODES {
+        let mut spec = node_spec(&world.state, &node(n));
+        assert_eq!(spec.rehearsals.len(), usize::from(n == CANARY));
+        assert_eq!(NodeSpec::try_from(pb::NodeSpec::from(&spec)).unwrap(), spec);
+        let hash = spec.hash();
+        spec.rehearsals.clear();
+        assert_eq!(spec.hash(), hash);
+    }
+
+    world.finish();
+    assert_eq!(rehearsal(&world).report(), Some(&passed()));
+    world.assert_running_everywhere("2.0.0");
+}
+
+#[test]
+fn a_control_plane_is_preferred_to_data_planes() {
+    let mut world = world_that_finds(1, &passed());
+    for n in 0..NODES {
+        let has_admin_api = n == 1;
+        let role = if has_admin_api {
+            KongRole::ControlPlane
+        } else {
+            KongRole::DataPlane
+        };
+        let kong = KongFacts {
+            state: KongState::Running,
+            has_admin_api,
+            role,
+            ..KongFacts::default()
+        };
+        world.set_kong_facts(n, kong);
+    }
+    assert_eq!(upgrade_until_assigned(&mut world), node(1));
+}
+
+#[test]
+fn no_policy_tolerates_a_failed_rehearsal() {
+    for on_failure in [OnFailure::Rollback, OnFailure::Continue] {
+        let mut world = world_that_finds(1, &failed());
+        world.policy.on_failure = on_failure;
+        world.install("2.0.0");
+        let operation = world.state.operations.get_mut(&world.current).unwrap();
+        operation.policy.max_failures = NODES;
+        world.finish();
+        assert_stopped(&world);
+    }
+}
+
+fn paused_by_rehearsal() -> World {
+    let mut world = world_that_finds(1, &failed());
+    world.policy.on_failure = OnFailure::Pause;
+    world.install("2.0.0");
+    world.run_until("the pause", |world| world.phase() == Phase::Paused);
+    world
+}
+
+#[test]
+fn excusing_the_node_does_not_excuse_the_release() {
+    let mut world = paused_by_rehearsal();
+    world.excuse(CANARY).unwrap();
+    world.finish();
+    assert_stopped(&world);
+}
+
+#[test]
+fn a_retry_rehearses_again() {
+    let mut world = paused_by_rehearsal();
+    world.rehearse_with(&passed());
+    world.retry_failed().unwrap();
+    world.finish();
+    assert_eq!(rehearsal(&world).report(), Some(&passed()));
+    world.assert_running_everywhere("2.0.0");
+}
+
+#[test]
+fn another_node_takes_over_from_one_that_drops_out() {
+    let drop_outs: [fn(&mut World); 2] = [
+        |world| world.excuse(CANARY).unwrap(),
+        |world| world.destroy_node(&node(CANARY)).unwrap(),
+    ];
+    for drop_out in drop_outs {
+        let mut world = world_that_finds(1, &failed());
+        upgrade_until_assigned(&mut world);
+        world.freeze(CANARY);
+        world.run(4);
+        drop_out(&mut world);
+        world.run(4);
+        world.finish();
+        assert_eq!(rehearsal(&world).rehearser().unwrap().node, node(0));
+        assert_stopped(&world);
+    }
+}
+
+#[test]
+fn with_older_agents_the_report_says_why_nothing_was_rehearsed() {
+    let mut world = world_that_finds(1, &failed());
+    for report in world.fleet.reports.values_mut() {
+        report.build.level = Some(Level::FOUR);
+    }
+    world.install("2.0.0");
+    world.finish();
+    assert_eq!(
+        *rehearsal(&world),
+        Rehearsal::skipped("the agents run an older kctl")
+    );
+    world.assert_running_everywhere("2.0.0");
+
+    let operation = Box::new(world.operation().clone());
+    assert_eq!(Command::StartOperation { operation }.level(), Level::FIVE);
+}
+
+#[test]
+fn a_dry_run_leaves_group_catalogue_and_nodes_unchanged() {
+    for (report, phase) in [(passed(), Phase::Succeeded), (failed(), Phase::Failed)] {
+        let mut world = world_that_finds(1, &report);
+        let before = world.state.clone();
+        world.policy.rehearsal_only = true;
+        world.install("2.0.0");
+        world.finish();
+
+        assert_eq!(world.phase(), phase);
+        assert_eq!(rehearsal(&world).report(), Some(&report));
+        assert_eq!(world.state.groups, before.groups);
+        assert_eq!(world.state.releases, before.releases);
+        world.assert_running_everywhere("1.0.0");
+    }
+}
+
+#[test]
+fn only_a_provisional_release_gives_its_version_away() {
+    let mut world = world_that_finds(1, &passed());
+    let installed = world.state.releases.values().next().unwrap().clone();
+    let mut register = |content: &str, provisional| {
+        let release = Release {
+            version: "2.0.0".into(),
+            digest: Digest::of(content.as_bytes()),
+            provisional,
+            ..installed.clone()
+        };
+        world.try_propose(Command::RegisterRelease { release })
+    };
+    register("draft", true).unwrap();
+    register("corrected", false).unwrap();
+    assert_eq!(register("other", true), Err("VERSION_CONFLICT".into()));
+    assert_eq!(world.state.releases.len(), 2);
+}
+
+#[test]
+fn under_faults_and_interventions_no_node_reloads_without_a_report_that_allows_it() {
+    for seed in 0..12 {
+        let report = if seed % 2 == 0 { passed() } else { failed() };
+        let mut world = world_that_finds(seed, &report);
+        world.policy = world.any_policy();
+        world.install("2.0.0");
+        world.run_chaos_with_interventions(40, NODES, &mut ActionCounts::new());
+        assert!(
+            !has_reloaded(&world) || rehearsal(&world).allows_reload(),
+            "seed {seed}"
+        );
+
+        world.rehearse_with(&passed());
+        world.finish();
+        assert!(world.phase().has_ended(), "seed {seed}");
+    }
+}

@@ -1,0 +1,101 @@
+//! Decides whether an install is rehearsed, and builds the operation of `--dry-run --rehearse`.
+//!
+//! That dry run is an operation, so the cluster cleans up after it even if its client has gone.
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+
+use crate::rollout::rehearsal::{choose_node, runs_former_release};
+use crate::rollout::runbook;
+use crate::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
+use crate::views::ViewSources;
+
+/// The state in which the operation's rehearsal starts; `None` if no user would expect one.
+pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<Rehearsal> {
+    let policy = &operation.policy;
+    // Neither `--no-traffic-check` nor a rescue enforces the check.
+    let is_expected = policy.traffic == TrafficCheck::Enforce
+        && operation.undo_to.is_none()
+        && replaces_other_code(sources, operation);
+    if !is_expected || sources.state.feature_level < Level::FIVE {
+        return None;
+    }
+    Some(if policy.purpose.goes_back() {
+        Rehearsal::skipped("it is a downgrade")
+    } else if policy.preflight == Preflight::Parse {
+        Rehearsal::skipped("--preflight parse starts no scratch Kong")
+    } else {
+        Rehearsal::Due
+    })
+}
+
+fn replaces_other_code(sources: ViewSources<'_>, operation: &Operation) -> bool {
+    if let Some(previous) = operation.previous {
+        return previous != operation.release;
+    }
+    operation.adopt
+        && operation
+            .nodes()
+            .iter()
+            .filter_map(|node| sources.fleet.status(node))
+            .any(|status| runs_former_release(operation, status))
+}
+
+/// Turns an upgrade into an operation that only rehearses it.
+pub(super) fn reduce_to_rehearsal(
+    sources: ViewSources<'_>,
+    operation: &mut Operation,
+    is_dry_run: bool,
+) -> Result<(), Fault> {
+    // Without `dry_run`, an older leader would take the same request for a real install.
+    if !is_dry_run {
+        return Err(
+            Fault::new(Code::INVALID_OPERATION, "rehearse needs dry_run")
+                .hint("set both, or neither: a real upgrade is rehearsed anyway"),
+        );
+    }
+    if sources.state.feature_level < Level::FIVE {
+        let message = "a rehearsal needs feature level 5 on all members";
+        return Err(
+            Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status")
+        );
+    }
+
+    let reject = |reason: &str| {
+        let message = format!(
+            "kctl cannot rehearse {}, because {reason}",
+            operation.plugin
+        );
+        Fault::new(Code::NOTHING_TO_REHEARSE, message)
+            .hint("to run the plugin alone: kctl plugin try PATH")
+    };
+    let Some(rehearsal) = &operation.rehearsal else {
+        return Err(reject(if replaces_other_code(sources, operation) {
+            "this install is not checked on traffic"
+        } else {
+            "there is no former release to compare with"
+        }));
+    };
+    if let Some(gap) = rehearsal.report().and_then(|report| report.gaps.first()) {
+        return Err(reject(&gap.reason));
+    }
+    let nodes = operation.nodes();
+    let node = choose_node(
+        sources.state,
+        sources.fleet,
+        sources.now,
+        operation,
+        nodes.iter(),
+    )
+    .map_err(|obstacle| reject(obstacle.reason()))?;
+
+    operation.steps = runbook::rehearse(node);
+    let policy = &mut operation.policy;
+    policy.rehearsal_only = true;
+    // The node stands in for the first wave.
+    policy.preflight = Preflight::Boot;
+    // A pause would keep the plugin locked.
+    policy.on_failure = OnFailure::Rollback;
+    Ok(())
+}

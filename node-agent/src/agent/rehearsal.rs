@@ -1,0 +1,65 @@
+//! Runs a preflight that includes rehearsals, and cancels it if a newer spec demands that.
+
+use kctl_shared::rehearsal_text::describe_failure;
+use kctl_shared::spec::{Failure, NodeSpec, PreflightCheck};
+use tokio_util::sync::CancellationToken;
+
+use super::Agent;
+use crate::gateway::{ConfigChecks, Preflight, Rehearsal, WantedPlugins};
+use crate::reconcile::NodeObservation;
+use crate::reconcile::rehearsals::{Rehearsals, must_cancel};
+
+impl Agent {
+    /// Tests `wanted`, and adds the reports to `rehearsals`. Returns `None` if it was cancelled.
+    ///
+    /// # Errors
+    /// Those of a preflight, and `REHEARSAL_FAILED`.
+    pub(super) async fn rehearse(
+        &mut self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        checks: &ConfigChecks,
+        rehearsals: &mut Rehearsals,
+        spec: &NodeSpec,
+        observed: &NodeObservation,
+    ) -> Result<Option<PreflightCheck>, Failure> {
+        let Rehearsals { tasks, reports } = rehearsals;
+        let cancel = CancellationToken::new();
+        // An agent that stops drops this future.
+        let _cancel_on_drop = cancel.clone().drop_guard();
+        let gateway = self.gateway.clone();
+        let rehearsal = Rehearsal {
+            before: &observed.proven,
+            tasks,
+            cancel: &cancel,
+        };
+        let mut preflight = gateway.preflight_with_rehearsal(wanted, how, checks, rehearsal);
+
+        let outcome = loop {
+            // The preflight is only borrowed, and `recv` is cancel-safe.
+            tokio::select! {
+                biased;
+                outcome = &mut preflight => break outcome,
+                Some(newer) = self.specs.recv() => {
+                    // Accept it at once: another task may have to undo a configuration.
+                    self.accept(newer);
+                    let accepted = self.ledger.record().spec.as_ref();
+                    if accepted.is_some_and(|newer| must_cancel(tasks, spec, newer)) {
+                        cancel.cancel();
+                    }
+                }
+            }
+        };
+        if cancel.is_cancelled() {
+            tracing::info!("cancelled the rehearsal");
+            return Ok(None);
+        }
+
+        let (check, new_reports) = outcome?;
+        reports.extend(new_reports);
+        let failure = reports
+            .iter()
+            .find_map(|(plugin, report)| describe_failure(plugin, report));
+        failure.map_or(Ok(Some(check)), Err)
+    }
+}

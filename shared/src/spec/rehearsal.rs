@@ -1,0 +1,149 @@
+//! What the leader asks of a *rehearsal*, and what the agent reports.
+//!
+//! A rehearsal sends the same requests through the former and the new release of a plugin, in
+//! temporary Kongs without a network. One node of a group runs it before any node reloads.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::probe::Probe;
+use crate::word_enum;
+
+/// The request to rehearse the upgrade of one plugin.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RehearsalTask {
+    pub probes: Vec<Probe>,
+    pub intended: IntendedEffects,
+}
+
+/// The effects that the user has named with `--accept`. They fail no rehearsal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IntendedEffects {
+    /// Denied requests may pass.
+    pub open: bool,
+    /// Probes may be denied.
+    pub rejections: bool,
+    /// Requests may exceed the rehearsal's time limit.
+    pub slower: bool,
+}
+
+/// The result for one plugin. It has names, but no values of headers, bodies or configurations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RehearsalReport {
+    /// The plugin's enabled configurations in Kong. 0 for an unused plugin, and also if they could
+    /// not be read; then `gaps` says so.
+    pub configurations: u32,
+    /// How many of them were rehearsed, themselves or through an equal one.
+    pub rehearsed: u32,
+    /// The most severe first; at most [`Self::MAX_DIFFERENCES`].
+    pub differences: Vec<Difference>,
+    /// How many differences are beyond that limit.
+    pub omitted: u32,
+    /// What was not rehearsed; at most [`Self::MAX_GAPS`].
+    pub gaps: Vec<Gap>,
+}
+
+impl RehearsalReport {
+    /// The report is replicated with its operation, so it has to stay small.
+    pub const MAX_DIFFERENCES: usize = 20;
+    pub const MAX_GAPS: usize = 10;
+
+    /// The report of a rehearsal that could not run.
+    pub fn not_rehearsed(configurations: u32, reason: impl Into<String>) -> Self {
+        Self {
+            configurations,
+            gaps: vec![Gap {
+                place: String::new(),
+                reason: reason.into(),
+            }],
+            ..Self::default()
+        }
+    }
+
+    /// The differences that stop the upgrade.
+    pub fn failures(&self) -> impl Iterator<Item = &Difference> {
+        self.differences
+            .iter()
+            .filter(|difference| difference.severity == Severity::Failure)
+    }
+}
+
+/// One way in which the new release treats requests differently.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Difference {
+    pub severity: Severity,
+    pub kind: DifferenceKind,
+    /// Such as `route pay`.
+    pub place: String,
+    /// Such as `GET without credentials`; empty if it concerns no single request.
+    pub request: String,
+    /// Such as `401 → 200`.
+    pub change: String,
+    /// How many other requests show the same change.
+    pub repeats: u32,
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.place)?;
+        if !self.request.is_empty() {
+            write!(f, ", {}", self.request)?;
+        }
+        write!(f, ": {}", self.change)?;
+        if self.repeats > 0 {
+            write!(f, " (and {} more like it)", self.repeats)?;
+        }
+        Ok(())
+    }
+}
+
+word_enum! {
+    /// The most severe first.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Severity {
+        /// It stops the upgrade.
+        Failure = "failure",
+        Warning = "warning",
+        Note = "note",
+    }
+}
+
+word_enum! {
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum DifferenceKind {
+        /// A denied request now passes. `--accept open` allows it.
+        Opened = "opened",
+        /// A new uncaught error, crash or 5xx.
+        Error = "error",
+        /// A request gets no answer in time. `--accept slower` allows it.
+        Hang = "hang",
+        /// A request that passed is now denied. `--accept 4xx` allows it.
+        Denied = "denied",
+        Status = "status",
+        /// The plugin has another place among the plugins of a route.
+        Order = "order",
+        /// The upstream's address, or the method or path that it gets.
+        Target = "target",
+        Header = "header",
+        Body = "body",
+    }
+}
+
+/// A part that was not rehearsed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// Such as `route pay and 3 more`; empty for the whole rehearsal.
+    pub place: String,
+    /// Such as `my-auth needs the network`.
+    pub reason: String,
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.place.is_empty() {
+            write!(f, "{}: ", self.place)?;
+        }
+        write!(f, "not rehearsed, because {}", self.reason)
+    }
+}

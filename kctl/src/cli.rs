@@ -22,6 +22,7 @@ mod operation;
 mod plugin;
 mod release;
 mod rocks;
+mod trial;
 mod undo;
 
 use std::path::PathBuf;
@@ -46,6 +47,7 @@ pub use operation::*;
 pub use plugin::*;
 pub use release::*;
 pub use rocks::*;
+pub use trial::*;
 pub use undo::*;
 
 #[derive(Debug, Parser)]

@@ -25,7 +25,7 @@ mod upgrade;
 
 pub use check::check_package;
 pub use child::SANDBOX_SUBCOMMAND;
-pub use inspect::{Attributes, Fields, Inspection, inspect};
+pub use inspect::{Attributes, Fields, Inspection, Schema, inspect};
 pub use isolated::main;
 pub use report::{LintReport, Verdict};
 pub use rockspec::SandboxEvaluator;

@@ -11,6 +11,7 @@ use super::export::ExportArgs;
 use super::installed::{InstalledArgs, source_unless_installed};
 use super::release::{PluginDiffArgs, PromoteArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
+use super::trial::TryArgs;
 use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
 use crate::complete;
 use crate::lint::{KongTarget, Policy, parse_policy};
@@ -19,6 +20,12 @@ use crate::lint::{KongTarget, Policy, parse_policy};
 pub enum PluginCommand {
     /// Create the source files of a new plugin.
     New(NewArgs),
+    /// Send requests through a plugin in a temporary Kong; needs no cluster or database.
+    ///
+    /// It prints each answer, what the upstream got, and the plugin's log lines. The upstream is a
+    /// stub. Exit code 1 means that the plugin does not load, throws an error, or gives an
+    /// unexpected status. It uses this machine's Kong, 3.0 or later; without one, kctl's stand-in.
+    Try(Box<TryArgs>),
     /// Check a plugin the way Kong would load it; needs no Kong.
     ///
     /// Exit code 1 means that Kong would reject the plugin.
@@ -285,6 +292,9 @@ pub struct InstallArgs {
     /// Install the release even if it rejects configurations that the plugin has in Kong.
     #[arg(long)]
     pub force_config: bool,
+    /// With --dry-run: rehearse the upgrade on one node, and show how the releases differ.
+    #[arg(long, requires = "dry_run", conflicts_with_all = ["no_traffic_check", "detach"])]
+    pub rehearse: bool,
     #[command(flatten)]
     pub linter: LintPolicyArgs,
     #[command(flatten)]

@@ -5,7 +5,7 @@
 pub mod apply;
 mod change;
 pub mod diff;
-mod edit;
+pub mod edit;
 mod environment;
 mod files;
 mod follow;

@@ -21,6 +21,7 @@ mod push;
 mod remove;
 mod search;
 mod sign;
+mod trial; // `try` is a keyword.
 mod undo;
 mod upgrade;
 mod versions;
@@ -29,6 +30,7 @@ mod versions;
 mod batch;
 mod catalogue;
 pub mod change;
+mod machine_kong;
 mod release;
 pub mod source;
 pub mod summary;
@@ -47,6 +49,7 @@ pub async fn run(
 ) -> Outcome {
     match command {
         PluginCommand::New(args) => new::run(printer, &args),
+        PluginCommand::Try(args) => trial::run(printer, &args).await,
         PluginCommand::Lint(args) if args.cluster.installed => {
             lint::installed::run(&ctx()?, &args).await
         }

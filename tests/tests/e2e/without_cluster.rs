@@ -1,4 +1,5 @@
-//! kctl without a cluster: `--local` and `plugin export` (docs/without-a-cluster.md).
+//! kctl without a cluster: `--local`, `plugin try` and `plugin export` (docs/without-a-cluster.md).
 
 mod export;
 mod local;
+mod trial;

@@ -50,16 +50,16 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
 }
 
 /// A plugin's `config` after the assignments of the command line.
-struct EditedValues {
+pub struct EditedValues {
     /// What kctl sends. `FIELD=null` resets a field, so that field is left out: Kong would store a
     /// null, and fills in the default only for a missing field.
-    values: Value,
+    pub values: Value,
     /// The same, but with each reset field as `null`, so that its name can be checked.
     with_nulls: Value,
 }
 
 /// Applies each `PATH=TEXT` to the existing JSON. Fields that no assignment names are kept.
-fn apply_assignments(
+pub fn apply_assignments(
     existing_json: &str,
     assignments: &[(String, String)],
 ) -> Outcome<EditedValues> {
@@ -117,7 +117,7 @@ async fn check_field_names(
     }
 }
 
-fn remove_field(values: &mut Value, path: &str) {
+pub fn remove_field(values: &mut Value, path: &str) {
     let Value::Object(fields) = values else {
         return;
     };

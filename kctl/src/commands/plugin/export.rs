@@ -7,7 +7,7 @@
 
 mod check;
 mod servers;
-mod tree;
+pub(super) mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,27 +20,28 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeView, PluginView};
 use kctl_source::{Destination, PUBLIC_SERVER};
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::change::group_name;
 use super::install::{self, ResolvedPlugin};
+use super::machine_kong::unless_interrupted;
 use super::source::NewLock;
 use super::{catalogue, release, sign};
 use crate::cli::ExportArgs;
 use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
+use crate::fail::Outcome;
 use crate::output::{Printer, prefix_lines};
 use crate::query::{group_kongs, group_nodes, group_plugins};
 use check::LocalKong;
+pub(super) use check::check_no_conflicts;
 use tree::{Target, Tree};
 
 /// A release to export.
-struct Release {
-    loaded: LoadedPackage,
-    signatures: BTreeSet<String>,
+pub(super) struct Release {
+    pub loaded: LoadedPackage,
+    pub signatures: BTreeSet<String>,
     /// Whether to write the release's nginx settings. This is for an agent that starts Kong from
     /// the export because it cannot reach the cluster.
-    set_nginx: bool,
+    pub set_nginx: bool,
 }
 
 #[derive(Serialize)]
@@ -227,15 +228,8 @@ async fn test_and_write(
         lock.ensure_writable()?;
     }
 
-    let mut terminate = signal(SignalKind::terminate())?;
     let tested_with = match kong {
-        // The test starts a temporary Kong, which does not get the terminal's signals. So catch
-        // them here: dropping the test's future stops that Kong.
-        Some(kong) => tokio::select! {
-            tested = kong.test(&tree, args.preflight) => tested?,
-            _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),
-            _ = terminate.recv() => return Err(CliError::Interrupted),
-        },
+        Some(kong) => unless_interrupted(kong.test(&tree, args.preflight)).await?,
         None => None,
     };
     if tested_with.is_none() {

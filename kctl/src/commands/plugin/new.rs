@@ -107,8 +107,9 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
         let files = prefix_lines("  ", &output.files);
         let root = output.directory.display();
         format!(
-            "✔ {} in {root}\n{files}without a cluster: kctl plugin install {root} --local\n\
-             try it: kctl plugin install {root} --all-nodes\n",
+            "✔ {} in {root}\n{files}try it: kctl plugin try {root}\n\
+             on this machine's Kong: kctl plugin install {root} --local\n\
+             on a cluster: kctl plugin install {root} --all-nodes\n",
             output.plugin
         )
     })

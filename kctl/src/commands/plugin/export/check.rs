@@ -5,18 +5,14 @@
 //! An *export* is the directory of plugins that `kctl plugin export` writes for a container image.
 
 use std::collections::BTreeSet;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 
 use kctl_conf_editor::dialect::PreflightSupport;
-use kctl_node_agent::config::default_state_dir;
-use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
 use kctl_node_agent::gateway::installation::locate;
-use kctl_node_agent::gateway::kong::{Kong, KongConfig};
+use kctl_node_agent::gateway::kong::Kong;
 use kctl_node_agent::gateway::logs::kong_messages;
-use kctl_node_agent::gateway::process::{self, ProcessTree};
-use kctl_node_agent::gateway::{Changes as _, Credentials, Preflight, Runtime as _, WantedPlugins};
+use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _, WantedPlugins};
 use kctl_package::{KnownKong, Package, module_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -26,13 +22,10 @@ use tempfile::TempDir;
 use super::Release;
 use super::tree::Tree;
 use crate::cli::{ExportPreflight, LintPolicyArgs};
-use crate::commands::plugin::{install, source};
+use crate::commands::plugin::{install, machine_kong, source};
 use crate::fail::Outcome;
 use crate::lint::KongTarget;
-use crate::output::{format_location, prefix_lines};
-
-/// The kong.conf of the scratch Kong, without the plugins.
-const BASE_SETTINGS: &str = "database = off\nanonymous_reports = off\n";
+use crate::output::format_location;
 
 /// Fails on conflicts between the releases, on errors of the linter, and on required modules that
 /// neither the export nor Kong has.
@@ -45,25 +38,11 @@ pub fn check_releases(
     kongs: &[KnownKong],
     image_has_libraries: bool,
 ) -> Outcome {
-    let packages: Vec<&Package> = releases
-        .iter()
-        .map(|release| &release.loaded.package)
-        .collect();
-    let mut names = BTreeSet::new();
-    if let Some(duplicate) = packages
-        .iter()
-        .find(|package| !names.insert(&package.plugin))
-    {
-        let message = format!("the command names the plugin {} twice", duplicate.plugin);
-        return Err(Fault::new(Code::MODULE_CONFLICT, message)
-            .hint("leave one of them out")
-            .into());
-    }
-    install::ensure_no_clash(&packages, &[])?;
+    check_no_conflicts(releases)?;
 
-    let files = packages
+    let files = releases
         .iter()
-        .flat_map(|package| package.installed_files());
+        .flat_map(|release| release.loaded.package.installed_files());
     let modules: BTreeSet<String> = files.map(|(path, _)| module_name(&path)).collect();
     let is_exported = |module: &str| modules.contains(module.trim_end_matches(".init"));
     for release in releases {
@@ -96,6 +75,26 @@ pub fn check_releases(
     Ok(())
 }
 
+/// Fails if two releases are of the same plugin, or have different modules of the same name.
+pub fn check_no_conflicts(releases: &[Release]) -> Outcome {
+    let packages: Vec<&Package> = releases
+        .iter()
+        .map(|release| &release.loaded.package)
+        .collect();
+    let mut names = BTreeSet::new();
+    if let Some(duplicate) = packages
+        .iter()
+        .find(|package| !names.insert(&package.plugin))
+    {
+        let message = format!("the command names the plugin {} twice", duplicate.plugin);
+        return Err(Fault::new(Code::MODULE_CONFLICT, message)
+            .hint("leave one of them out")
+            .into());
+    }
+    install::ensure_no_clash(&packages, &[])?;
+    Ok(())
+}
+
 /// The Kong to resolve and lint for: the one on this machine, else the one of `--kong`.
 pub fn choose_kong(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Option<KnownKong> {
     kong.map(|kong| kong.known.clone())
@@ -118,31 +117,8 @@ impl LocalKong {
     /// `None` if there is no Kong that works, or if it is not the `wanted` version.
     pub async fn find(wanted: Option<KongTarget>) -> Option<Self> {
         let bin = locate::bin().ok()?;
-        let work_dir = tempfile::tempdir().ok()?;
-        let conf = work_dir.path().join("kong.conf");
-        // Kong's workers may run as another user.
-        fs::set_permissions(work_dir.path(), Permissions::from_mode(0o755))
-            .and_then(|()| fs::write(&conf, BASE_SETTINGS))
-            .and_then(|()| fs::set_permissions(&conf, Permissions::from_mode(0o644)))
-            .ok()?;
-
-        // With `starts_kong`, Kong's commands run as the user of this process. Root must not do
-        // that if Kong normally runs as another user.
-        let starts_kong = !runs_without_root(&bin);
-        let gateway = Kong::new(KongConfig {
-            bin,
-            conf,
-            prefix: work_dir.path().join("prefix"),
-            nginx_conf: None,
-            state_dir: work_dir.path().join("state"),
-            lua_dir: work_dir.path().join("unused"),
-            preflight: Default::default(),
-            apply: Default::default(),
-            credentials: Credentials::new(None, None, None),
-            former_lua_dir: None,
-            starts_kong,
-            server_env: Default::default(),
-        });
+        let work_dir = machine_kong::create_work_dir().ok()?;
+        let gateway = Kong::new(machine_kong::configure(bin, work_dir.path()));
         let observation = gateway.observe().await;
         let Some(known) = KnownKong::new(&observation.facts.version, observation.shipped) else {
             eprintln!(
@@ -176,13 +152,9 @@ impl LocalKong {
         let lua_dir = self.work_dir.path().join("lua");
         let version = &self.known.version;
         tree.write_files(&lua_dir)?;
-        let settings = tree
-            .settings(&lua_dir)?
-            .into_iter()
-            .map(|(key, value)| format!("{key} = {}", value.replace('#', r"\#")));
         fs::write(
             self.work_dir.path().join("kong.conf"),
-            BASE_SETTINGS.to_owned() + &prefix_lines("", settings),
+            machine_kong::render_conf(&tree.settings(&lua_dir)?),
         )?;
 
         let preflight = if preflight == ExportPreflight::Boot {
@@ -228,22 +200,4 @@ impl LocalKong {
         let message = format!("Kong {version} does not load the plugins: {reason}");
         Fault::new(failure.code, message).hint(hint)
     }
-}
-
-/// Whether this process is root, while this machine's Kong is known to run as another user.
-fn runs_without_root(bin: &Path) -> bool {
-    let drops_root_in = |prefix: PathBuf| {
-        let paths = KongPaths {
-            bin,
-            conf: &locate::conf(),
-            prefix: &prefix,
-            state_dir: &default_state_dir(),
-        };
-        let identity = Identity::find(paths, ProcessTree::of(&prefix).as_ref());
-        identity.rights.drops_root() && identity.source != Source::Guess
-    };
-    process::prefixes()
-        .into_iter()
-        .chain([locate::DEFAULT_PREFIX.into()])
-        .any(drops_root_in)
 }

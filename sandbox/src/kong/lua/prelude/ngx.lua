@@ -31,7 +31,7 @@ function ngx.log(level, ...)
   local where = info and (info.short_src:match("([^/]+)$") .. ":" .. info.currentline .. ": ") or ""
   host.log(LEVELS[level] or "error", "[lua] " .. where .. table.concat(parts))
 end
-function _G.print(...) ngx.log(ngx.NOTICE, ...) end
+function _G.print(...) return ngx.log(ngx.NOTICE, ...) end
 
 ngx.now, ngx.time = host.now, function() return math.floor(host.now()) end
 function ngx.update_time() end

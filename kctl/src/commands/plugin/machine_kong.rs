@@ -1,0 +1,94 @@
+//! Runs this machine's Kong executable from a temporary *work directory*, for `plugin export` and
+//! `plugin try`. So neither touches a Kong that runs here.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use kctl_node_agent::config::default_state_dir;
+use kctl_node_agent::gateway::Credentials;
+use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
+use kctl_node_agent::gateway::installation::locate;
+use kctl_node_agent::gateway::kong::KongConfig;
+use kctl_node_agent::gateway::process::{self, ProcessTree};
+use tempfile::TempDir;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::fail::{CliError, Outcome};
+use crate::output::prefix_lines;
+
+/// The kong.conf of a temporary Kong, without the plugins.
+const BASE_SETTINGS: &str = "database = off\nanonymous_reports = off\n";
+
+/// Creates a work directory with a kong.conf.
+pub fn create_work_dir() -> io::Result<TempDir> {
+    let work_dir = tempfile::tempdir()?;
+    let conf = work_dir.path().join("kong.conf");
+    fs::write(&conf, BASE_SETTINGS)?;
+    // Kong's workers may run as another user.
+    fs::set_permissions(work_dir.path(), Permissions::from_mode(0o755))?;
+    fs::set_permissions(&conf, Permissions::from_mode(0o644))?;
+    Ok(work_dir)
+}
+
+/// Describes the work directory as a node, for the agent's code.
+pub fn configure(bin: PathBuf, work_dir: &Path) -> KongConfig {
+    KongConfig {
+        // With `starts_kong`, Kong's commands run as the user of this process. Root must not do
+        // that if Kong normally runs as another user.
+        starts_kong: !runs_without_root(&bin),
+        bin,
+        conf: work_dir.join("kong.conf"),
+        prefix: work_dir.join("prefix"),
+        nginx_conf: None,
+        state_dir: work_dir.join("state"),
+        lua_dir: work_dir.join("unused"),
+        preflight: Default::default(),
+        apply: Default::default(),
+        credentials: Credentials::new(None, None, None),
+        former_lua_dir: None,
+        server_env: Default::default(),
+    }
+}
+
+/// The kong.conf of a temporary Kong with these settings.
+pub fn render_conf(settings: &BTreeMap<String, String>) -> String {
+    let lines = settings
+        .iter()
+        .map(|(key, value)| format!("{key} = {}", value.replace('#', r"\#")));
+    BASE_SETTINGS.to_owned() + &prefix_lines("", lines)
+}
+
+/// Drops `work` when a signal arrives, which stops its temporary Kong. That Kong does not get the
+/// terminal's signals itself.
+pub async fn unless_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    tokio::select! {
+        outcome = work => outcome,
+        _ = interrupt.recv() => Err(CliError::Interrupted),
+        _ = terminate.recv() => Err(CliError::Interrupted),
+        _ = hangup.recv() => Err(CliError::Interrupted),
+    }
+}
+
+/// Whether this process is root, while this machine's Kong is known to run as another user.
+fn runs_without_root(bin: &Path) -> bool {
+    let drops_root_in = |prefix: PathBuf| {
+        let paths = KongPaths {
+            bin,
+            conf: &locate::conf(),
+            prefix: &prefix,
+            state_dir: &default_state_dir(),
+        };
+        let identity = Identity::find(paths, ProcessTree::of(&prefix).as_ref());
+        identity.rights.drops_root() && identity.source != Source::Guess
+    };
+    process::prefixes()
+        .into_iter()
+        .chain([locate::DEFAULT_PREFIX.into()])
+        .any(drops_root_in)
+}

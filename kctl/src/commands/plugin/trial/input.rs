@@ -1,0 +1,174 @@
+//! Checks the command line of a trial, and packs the sources that it names.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use kctl_node_agent::gateway::scratch::rehearsal::Confinement;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::probe::Probe;
+use kctl_shared::rehearsal::{IntendedEffects, RehearsalTask};
+use kctl_source::{Options, Reference, Request};
+use serde_json::Value;
+
+use crate::cli::{AcceptArg, ProbeArgs, TryArgs};
+use crate::commands::config::edit::apply_assignments;
+use crate::commands::plugin::export::{Release, check_no_conflicts};
+use crate::commands::plugin::install;
+use crate::commands::plugin::source::{Destination, NewLock};
+use crate::fail::{CliError, Outcome};
+use crate::lint::KongTarget;
+
+pub struct Input {
+    /// The plugin's `config`.
+    pub config: Value,
+    pub task: RehearsalTask,
+    pub confinement: Confinement,
+    /// The plugin and its dependencies. They are parsed only once, because a path that is missing
+    /// during an edit would look like the name of a rock.
+    references: Vec<Reference>,
+    against: Option<Reference>,
+    options: Options,
+    single_plugin_option: Option<&'static str>,
+}
+
+/// The releases of one trial. Each list begins with the tried plugin; Kong only loads the others.
+pub struct Packed {
+    pub new: Vec<Release>,
+    /// With `--against`.
+    pub former: Option<Vec<Release>>,
+    pub lock: Option<NewLock>,
+}
+
+impl Packed {
+    pub fn digests(&self) -> Vec<Digest> {
+        let releases = self.new.iter().chain(self.former.iter().flatten());
+        releases
+            .map(|release| release.loaded.package.digest())
+            .collect()
+    }
+}
+
+impl Input {
+    pub fn of(args: &TryArgs) -> Outcome<Self> {
+        let mut sources = vec![args.source.reference.as_path()];
+        let mut assignments = Vec::new();
+        for word in &args.source.dependencies {
+            match parse_assignment(word) {
+                Some(assignment) => assignments.push(assignment),
+                None => sources.push(word),
+            }
+        }
+
+        let parse_reference = |word: &Path| Reference::parse(word, Path::new(""));
+        Ok(Self {
+            config: apply_assignments("{}", &assignments)?.values,
+            task: RehearsalTask {
+                probes: parse_probes(&args.probes).map_err(CliError::Usage)?,
+                intended: IntendedEffects {
+                    open: args.accept.contains(&AcceptArg::Open),
+                    rejections: args.accept.contains(&AcceptArg::Rejections),
+                    slower: args.accept.contains(&AcceptArg::Slower),
+                },
+            },
+            confinement: if args.network {
+                Confinement::Open
+            } else {
+                Confinement::Sealed
+            },
+            references: Reference::parse_all(sources, parse_reference)?,
+            against: args.against.as_deref().map(parse_reference).transpose()?,
+            options: args.source.options(),
+            single_plugin_option: args.source.single_plugin_option(),
+        })
+    }
+
+    /// The sources that are on this machine.
+    pub fn local_paths(&self) -> Vec<PathBuf> {
+        let references = self.references.iter().chain(&self.against);
+        references
+            .filter_map(|reference| match reference {
+                Reference::Path(path) => Some(path.clone()),
+                Reference::Url(_) | Reference::Rock(_) => None,
+            })
+            .collect()
+    }
+
+    pub async fn pack(&self, kong: KongTarget) -> Outcome<Packed> {
+        let request = Request::new(self.options.clone(), self.references.clone());
+        let (new, lock) = self.pack_request(request, kong).await?;
+        let mut former = None;
+        if let Some(against) = &self.against {
+            let (releases, _) = self.pack_request(self.request_for(against), kong).await?;
+            ensure_same_plugin(&releases[0], &new[0])?;
+            former = Some(releases);
+        }
+        Ok(Packed { new, former, lock })
+    }
+
+    /// The other release gets the same dependencies, and the options that fit any release.
+    fn request_for(&self, against: &Reference) -> Request {
+        let mut options = self.options.clone();
+        options.sha256 = None;
+        options.lock = None;
+        options.choice.as_version = None;
+        let mut references = self.references.clone();
+        references[0] = against.clone();
+        Request::new(options, references)
+    }
+
+    async fn pack_request(
+        &self,
+        request: Request,
+        kong: KongTarget,
+    ) -> Outcome<(Vec<Release>, Option<NewLock>)> {
+        let destination = Destination {
+            cluster: None,
+            kong: Some(kong),
+            may_ask: false,
+        };
+        let mut releases = Vec::new();
+        let mut lock = None;
+        for plugin in install::resolve(request, &destination, self.single_plugin_option).await? {
+            kong.ensure_not_bundled(&plugin.loaded.package.plugin)?;
+            lock = lock.or(plugin.lock);
+            releases.push(Release {
+                loaded: plugin.loaded,
+                signatures: BTreeSet::new(),
+                set_nginx: true,
+            });
+        }
+        check_no_conflicts(&releases)?;
+        Ok((releases, lock))
+    }
+}
+
+/// Reads `FIELD=VALUE`. In a path or a URL, a slash comes before any `=`.
+fn parse_assignment(word: &Path) -> Option<(String, String)> {
+    let (field, value) = word.to_str()?.split_once('=')?;
+    let is_field = !field.is_empty() && !field.contains('/');
+    is_field.then(|| (field.to_owned(), value.to_owned()))
+}
+
+fn parse_probes(args: &ProbeArgs) -> Result<Vec<Probe>, Fault> {
+    let host = args.probe_host.as_deref().unwrap_or_default();
+    let status = args.probe_status.unwrap_or_default();
+    args.probe
+        .iter()
+        .map(|request| Probe::parse(request, host, &args.probe_header, status))
+        .collect()
+}
+
+fn ensure_same_plugin(former: &Release, new: &Release) -> Outcome {
+    let former = &former.loaded.package.plugin;
+    let new = &new.loaded.package.plugin;
+    if former == new {
+        return Ok(());
+    }
+    Err(CliError::usage(
+        Code::NO_PLUGIN_FOUND,
+        format!("the source of --against has the plugin {former}, not {new}"),
+        format!("name another release of {new}"),
+    ))
+}

@@ -1,0 +1,136 @@
+//! Picks the plugin's own lines from Kong's error log. Pure.
+
+use kctl_node_agent::gateway::logs::entry::{Entry, Level, LuaMessage, first_line};
+use kctl_rehearsal::run::Call;
+use serde::Serialize;
+
+use super::staged::Staged;
+
+#[derive(Serialize)]
+pub struct LogLine {
+    /// A level of nginx, such as `warn`; or `output` for what a plugin in Go has printed.
+    pub level: String,
+    /// `FILE:LINE` in the source; empty if it is unknown.
+    pub place: String,
+    pub message: String,
+}
+
+/// Leaves out Kong's entries about the uncaught errors of `calls`, which the verdict has.
+pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
+    let mut lines: Vec<LogLine> = Vec::new();
+    for entry in split_entries(log) {
+        // `kong.log.inspect` draws a box, with an entry for each row.
+        if let Some(row) = entry.message.strip_prefix('|')
+            && let Some(last) = lines.last_mut()
+        {
+            last.message += &format!("\n{}", row.trim_end_matches([' ', '|']));
+            continue;
+        }
+        let mut errors = calls.iter().filter_map(|call| call.error.as_deref());
+        let is_uncaught_error = errors.any(|error| entry.message.contains(error));
+        let line = parse_own_entry(&entry, release).or_else(|| parse_error_about(&entry, release));
+        lines.extend(line.filter(|line| !(is_uncaught_error && line.place.is_empty())));
+    }
+    if !release.loaded.package.runtime().is_lua() {
+        lines.extend(find_server_output(log));
+    }
+    lines
+}
+
+/// Splits at every header. The agent joins entries that a client may have forged, which would lose
+/// some of the author's.
+fn split_entries(log: &str) -> Vec<Entry<'_>> {
+    let mut starts = Vec::new();
+    let mut position = 0;
+    for line in log.split_inclusive('\n') {
+        if Entry::parse(line).is_some() {
+            starts.push(position);
+        }
+        position += line.len();
+    }
+    starts.push(log.len());
+    starts
+        .windows(2)
+        .filter_map(|range| Entry::parse(&log[range[0]..range[1]]))
+        .collect()
+}
+
+/// The output of a plugin server follows the last entry.
+fn find_server_output(log: &str) -> Option<LogLine> {
+    let is_output = |line: &&str| Entry::parse(line).is_none() && first_line(line) == *line;
+    let mut lines: Vec<&str> = log.lines().rev().take_while(is_output).collect();
+    lines.reverse();
+    (!lines.is_empty()).then(|| LogLine {
+        level: "output".into(),
+        place: String::new(),
+        message: lines.join("\n"),
+    })
+}
+
+/// An entry of Kong that names a file of the plugin, such as an error in one of its callbacks.
+fn parse_error_about(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
+    let original = first_line(entry.message);
+    let message = release.with_source_paths(original);
+    (entry.level == Level::Error && message != original).then(|| LogLine {
+        level: level_name(entry),
+        place: String::new(),
+        message,
+    })
+}
+
+fn level_name(entry: &Entry<'_>) -> String {
+    format!("{:?}", entry.level).to_lowercase()
+}
+
+/// An entry that the plugin has written.
+fn parse_own_entry(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
+    let message = entry
+        .parse_kong_log()
+        .or_else(|| entry.parse_ngx_log())
+        .or_else(|| parse_inspection(entry))?;
+    // `kong.log` names the plugin, but only in its phases. `ngx.log` never does.
+    let after_name = message
+        .text
+        .strip_prefix(&format!("[{}]", release.plugin()));
+    let place = find_place(&message, release);
+    if place.is_none() && after_name.is_none() {
+        return None;
+    }
+    Some(LogLine {
+        level: level_name(entry),
+        place: place.unwrap_or_default(),
+        message: release.with_source_paths(after_name.unwrap_or(message.text).trim()),
+    })
+}
+
+/// Parses a message of `kong.log.inspect`: `[kong] handler.lua:access:12 text`.
+fn parse_inspection<'a>(entry: &Entry<'a>) -> Option<LuaMessage<'a>> {
+    let (source, text) = entry.message.strip_prefix("[kong] ")?.split_once(' ')?;
+    let (file, rest) = source.split_once(':')?;
+    let (function, line) = rest.split_once(':')?;
+    Some(LuaMessage {
+        file,
+        line: line.parse().ok()?,
+        function,
+        text: text.trim_end_matches(['-', '+']),
+    })
+}
+
+/// An entry names its file without the directory, and Kong has a `handler.lua` too. So the
+/// release's file counts only if that line of it looks like logging.
+fn find_place(message: &LuaMessage<'_>, release: &Staged<'_>) -> Option<String> {
+    const WORDS: [&str; 7] = [
+        "log", "print", "debug(", "info(", "notice(", "warn(", "err(",
+    ];
+
+    let index = (message.line as usize).checked_sub(1)?;
+    let logs_there = |code: &[u8]| {
+        let code = String::from_utf8_lossy(code);
+        let line = code.lines().nth(index).unwrap_or_default().to_lowercase();
+        WORDS.iter().any(|word| line.contains(word))
+    };
+    let mut files = release.loaded.package.installed_files();
+    let (path, _) = files
+        .find(|(path, code)| path.rsplit('/').next() == Some(message.file) && logs_there(code))?;
+    Some(format!("{}:{}", release.source_path(&path), message.line))
+}

@@ -1,0 +1,170 @@
+//! Decides what fails a trial, and what the author can do next. Pure.
+
+use kctl_node_agent::gateway::logs::kong_messages;
+use kctl_node_agent::gateway::scratch::rehearsal::StartError;
+use kctl_rehearsal::plan::{Origin, Request};
+use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport};
+use kctl_shared::spec::Failure;
+
+use super::staged::Staged;
+use super::text::escape;
+
+const FIX_HINT: &str = "correct the plugin; to repeat after each edit: kctl plugin try … --watch";
+const NETWORK_HINT: &str = "to allow it: kctl plugin try … --network";
+/// In Kong's complaint about the declarative configuration, the plugin's fields follow this.
+const PLUGIN_ENTRY: &str = "in entry 1 of 'plugins':";
+
+/// The uncaught errors among `calls`.
+pub fn find_errors(calls: &[Call], release: &Staged<'_>) -> Vec<Fault> {
+    let describe = |call: &Call| {
+        let error = release.with_source_paths(call.error.as_ref()?);
+        let error = escape(error.lines().next().unwrap_or_default());
+        let code = match (call.phase, call.is_timer) {
+            (Phase::InitWorker, false) => Code::INIT_WORKER_FAILED,
+            _ => Code::PLUGIN_THROWS,
+        };
+        let timer = if call.is_timer { "a timer of " } else { "" };
+        let phase = phase_name(call.phase);
+        let message = format!("{} throws in {timer}{phase}: {error}", call.plugin);
+        Some(Fault::new(code, message).hint(call.need.map_or(FIX_HINT.into(), describe_need)))
+    };
+    calls.iter().filter_map(describe).collect()
+}
+
+fn phase_name(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Load => "its main chunk",
+        Phase::InitWorker => "init_worker",
+        Phase::Configure => "configure",
+        Phase::Rewrite => "rewrite",
+        Phase::Access => "access",
+        Phase::Response => "response",
+        Phase::HeaderFilter => "header_filter",
+        Phase::BodyFilter => "body_filter",
+        Phase::Log => "log",
+    }
+}
+
+/// What is wrong with the answer to a request.
+pub fn check_answer(
+    request: &Request,
+    exchange: &Exchange,
+    intended: IntendedEffects,
+) -> Option<Fault> {
+    let fault = |code, what: &str| Fault::new(code, format!("{} {what}", request.head));
+    let fault = match exchange.answer {
+        Answer::Response { status, .. } => check_status(request, status, intended)?,
+        Answer::TimedOut if intended.slower => return None,
+        Answer::TimedOut => fault(Code::NO_ANSWER, "got no answer in time").hint(FIX_HINT),
+        Answer::Broken => fault(Code::NO_ANSWER, "got no complete answer").hint(FIX_HINT),
+        Answer::Crashed => fault(
+            Code::WORKERS_CRASH,
+            "crashed Kong's worker or the plugin's server",
+        )
+        .hint(FIX_HINT),
+    };
+    Some(match exchange.calls.iter().find_map(|call| call.need) {
+        Some(need) => fault.hint(describe_need(need)),
+        None => fault,
+    })
+}
+
+fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Option<Fault> {
+    let head = &request.head;
+    let is_accepted = intended.rejections && head.status.is_none() && (400..500).contains(&status);
+    let message = match request.origin {
+        Origin::Probe if is_accepted => return None,
+        Origin::Probe => head.check(status).err()?,
+        // These have no credentials, so a plugin may well deny them.
+        Origin::Generated(_) if status < 500 => return None,
+        Origin::Generated(_) => format!("{head} got status {status}"),
+    };
+    Some(Fault::new(Code::STATUS_UNEXPECTED, message).hint(format!(
+        "if that is right, expect it with --probe '{head}' --probe-status {status}"
+    )))
+}
+
+/// The first difference that would stop an upgrade.
+pub fn check_comparison(report: &RehearsalReport) -> Option<Fault> {
+    let failure = report.failures().next()?;
+    let hint = match failure.kind {
+        DifferenceKind::Opened => "if that is intended, add --accept open",
+        DifferenceKind::Denied => "if that is intended, add --accept 4xx",
+        DifferenceKind::Hang => "if that is intended, add --accept slower",
+        _ => FIX_HINT,
+    };
+    let message = escape(&format!("an upgrade would fail: {failure}"));
+    Some(Fault::new(Code::REHEARSAL_FAILED, message).hint(hint))
+}
+
+pub fn describe_need(need: Need) -> String {
+    match need {
+        Need::Network => format!("the plugin needs the network; {NETWORK_HINT}"),
+        Need::Files => format!("the plugin needs this machine's files or sockets; {NETWORK_HINT}"),
+        Need::Database => "the plugin needs Kong's database, which is empty here".into(),
+    }
+}
+
+pub fn explain_start_error(error: StartError, release: &Staged<'_>) -> Fault {
+    match error {
+        StartError::Unsealed(reason) => Fault::new(
+            Code::NOT_SEALED,
+            format!("kctl cannot cut Kong off from the network: {reason}"),
+        )
+        .hint("to run the plugin anyway: kctl plugin try … --network"),
+        StartError::Needs(need) => {
+            let message = format!("Kong does not load {}", release.plugin());
+            Fault::new(Code::PREFLIGHT_FAILED, message).hint(describe_need(need))
+        }
+        StartError::Failed(failure) => explain_failure(failure, release),
+    }
+}
+
+fn explain_failure(failure: Failure, release: &Staged<'_>) -> Fault {
+    let plugin = release.plugin();
+    // The text before Kong's own message is advice for a node.
+    let reason = kong_messages::find_quotation(&failure.message).unwrap_or(&failure.message);
+    let reason = escape(&release.with_source_paths(reason));
+    if let Some((_, fields)) = reason.split_once(PLUGIN_ENTRY) {
+        let fields = fields.trim().trim_start_matches("in 'config': ");
+        let message = format!("Kong rejects the configuration of {plugin}: {fields}");
+        return Fault::new(Code::CONFIG_REJECTED, message).hint(suggest_fields(release));
+    }
+    let reason = strip_loader_prefixes(&reason);
+    let hint = format!("kctl explain {}", failure.code);
+    Fault::new(
+        failure.code,
+        format!("Kong does not load {plugin}: {reason}"),
+    )
+    .hint(hint)
+}
+
+/// Each `require` on the way puts its module before the actual error.
+fn strip_loader_prefixes(mut reason: &str) -> &str {
+    while reason.starts_with("error loading module '")
+        && let Some((_, rest)) = reason.split_once("': ")
+    {
+        reason = rest;
+    }
+    reason.trim_end_matches(':')
+}
+
+fn suggest_fields(release: &Staged<'_>) -> String {
+    const COMMAND: &str = "kctl plugin try … FIELD=VALUE";
+
+    let paths = release
+        .schema
+        .iter()
+        .flat_map(|schema| schema.fields.keys());
+    let fields: Vec<&str> = paths
+        .filter_map(|path| path.strip_prefix("config."))
+        .filter(|field| !field.contains(['.', '[', '{']))
+        .collect();
+    if fields.is_empty() {
+        return COMMAND.into();
+    }
+    format!("its fields are {}: {COMMAND}", escape(&fields.join(", ")))
+}

@@ -1,0 +1,90 @@
+//! Waits for edits of a plugin's sources.
+//!
+//! It polls by path. Unlike inotify, that survives an editor that replaces a file, and it works in
+//! a container whose sources are mounted from the host.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kctl_node_agent::gateway::installation::stamp;
+use kctl_shared::codes::Code;
+
+use crate::fail::{CliError, Outcome};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+/// A log file among the sources may never stop changing.
+const MAX_SETTLING_POLLS: usize = 5;
+
+pub struct Watcher {
+    roots: Vec<PathBuf>,
+    /// A hash of the files' metadata, from before the sources were last read.
+    stamp: u64,
+}
+
+impl Watcher {
+    pub fn new(sources: Vec<PathBuf>) -> Outcome<Self> {
+        if !sources.iter().any(|source| source.exists()) {
+            return Err(CliError::usage(
+                Code::SOURCE_UNREADABLE,
+                "--watch needs a directory or a file on this machine",
+                "check the path, or leave --watch out",
+            ));
+        }
+        let roots = Vec::from_iter(sources.into_iter().map(root_of));
+        let stamp = stamp(list_files(&roots));
+        Ok(Self { roots, stamp })
+    }
+
+    /// Returns once files have changed, and have then stayed the same for a moment. An editor
+    /// saves in several steps.
+    pub async fn wait_for_edit(&mut self) {
+        while !self.poll().await {}
+        for _ in 0..MAX_SETTLING_POLLS {
+            if !self.poll().await {
+                return;
+            }
+        }
+    }
+
+    /// Whether any file has changed since the last call.
+    async fn poll(&mut self) -> bool {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let former = self.stamp;
+        self.stamp = stamp(list_files(&self.roots));
+        self.stamp != former
+    }
+}
+
+/// A rockspec's sources are beside it.
+fn root_of(source: PathBuf) -> PathBuf {
+    match source.parent() {
+        Some(dir)
+            if source
+                .extension()
+                .is_some_and(|ending| ending == "rockspec") =>
+        {
+            Path::new(".").join(dir)
+        }
+        _ => source,
+    }
+}
+
+/// The files and directories below `roots`, without hidden ones such as `.git`.
+fn list_files(roots: &[PathBuf]) -> Vec<PathBuf> {
+    let mut files = roots.to_vec();
+    let mut directories = roots.to_vec();
+    while let Some(dir) = directories.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                directories.push(entry.path());
+            }
+            files.push(entry.path());
+        }
+    }
+    files.sort();
+    files
+}

@@ -1,0 +1,73 @@
+//! `kctl plugin try`, which sends requests through a plugin in a temporary Kong.
+
+use std::path::Path;
+use std::process::Command;
+
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
+use kctl_tests::local_kong::path_with_kong;
+use kctl_tests::plugins;
+use serde_json::{Value, json};
+
+use crate::fixtures::output::assert_contains;
+
+const GUARD: &str = "function Handler:access(conf)
+  kong.log.debug('checking\\27[0m')
+  if not kong.request.get_header('apikey') then return kong.response.exit(401) end
+  kong.service.request.set_header('x-user', 'ann')
+end";
+
+fn try_plugin(source: &Path, args: &[&str]) -> KctlOutput {
+    let mut command = Command::new(kctl_binary());
+    command.args(["plugin", "try"]).arg(source).args(args);
+    command.env("KCTL_CONFIG", "/dev/null");
+    if let Ok(kong) = std::env::var("KCTL_TEST_KONG") {
+        command.env("PATH", path_with_kong(&json!({"kong": kong})));
+    }
+    command.output().unwrap().into()
+}
+
+#[test]
+fn a_trial_shows_the_answer_the_upstream_and_the_log() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::with_code(temp.path(), "guard", "1.0.0", GUARD);
+
+    let text = try_plugin(&source, &[]).ok();
+    assert_contains(&text, "POST / → 401");
+    assert_contains(
+        &text,
+        r"[debug] kong/plugins/guard/handler.lua:3: checking\u{1b}[0m",
+    );
+
+    let args = [
+        "header=x-v",
+        "--probe=/a?b",
+        "--probe-header=apikey: k",
+        "-ojson",
+    ];
+    let result: Value = serde_json::from_str(&try_plugin(&source, &args).stdout).unwrap();
+    assert_eq!(result["problems"], json!([]));
+    let request = &result["requests"][0];
+    assert_eq!(request["response"]["headers"]["x-v"][0], "1.0.0");
+    assert_eq!(request["upstream"]["path"], "/a?b");
+    assert_eq!(request["upstream"]["headers"]["x-user"][0], "ann");
+}
+
+#[test]
+fn a_trial_fails_for_a_status_a_field_an_error_or_an_opened_route() {
+    let temp = tempfile::tempdir().unwrap();
+    let guard = plugins::with_code(temp.path(), "guard", "1.0.0", GUARD);
+    try_plugin(&guard, &["--probe=/"]).fails_with("STATUS_UNEXPECTED");
+    try_plugin(&guard, &["haeder=x"]).fails_with("guard: in 'haeder': unknown field");
+
+    let code = "function Handler:log() error('late') end";
+    let throwing = plugins::with_code(temp.path(), "guard", "2.0.0", code);
+    try_plugin(&throwing, &[]).fails_with("in log: kong/plugins/guard/handler.lua:2: late");
+
+    let open = plugins::working(temp.path(), "guard", "3.0.0");
+    let against = format!("--against={}", guard.display());
+    try_plugin(&open, &[&against]).fails_with("REHEARSAL_FAILED");
+    assert_contains(
+        &try_plugin(&open, &[&against, "--accept=open"]).ok(),
+        "401 → 200",
+    );
+}

@@ -92,7 +92,7 @@ pub fn wait_until_served(nodes: &[Value], version: Option<&str>) {
     });
 }
 
-fn create_entity(cluster: &Cluster, path: &str, body: Value) {
+pub fn create_entity(cluster: &Cluster, path: &str, body: Value) {
     let url = format!("{}{path}", str_field(&cluster.nodes()[0], "admin"));
     let (code, response) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
     assert_eq!(code, 201, "{path}: {response}");

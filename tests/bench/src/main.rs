@@ -23,8 +23,8 @@ use kctl_tests::cluster::use_kctl_binary;
 use crate::harness::report::Report;
 use crate::harness::{RealKong, commands, machine};
 use crate::parts::{
-    agent, configs, dashboard, fanout, local, memory, plan, resolve, rollout, start, throws,
-    traffic, unpack, writes,
+    agent, configs, dashboard, fanout, local, memory, plan, rehearsal, resolve, rollout, start,
+    throws, traffic, unpack, writes,
 };
 
 /// The allocator of kctl, for the parts that call its libraries in this process.
@@ -42,6 +42,8 @@ enum Part {
     /// Changes of one and of ten plugins on three nodes, compared with a shell loop and with bare
     /// signals.
     Rollout,
+    /// The time that a rehearsal adds to an upgrade, and that of `plugin try`.
+    Rehearsal,
     /// The time that --local adds to an install.
     Local,
     /// How long clients get errors from an upgrade that throws.
@@ -78,12 +80,12 @@ struct Args {
     /// program.
     #[arg(long, value_name = "PATH")]
     kctl: Option<PathBuf>,
-    /// A real Kong for agent, rollout, local, throws, traffic, start and configs; the stand-in by
-    /// default.
+    /// A real Kong for agent, rollout, rehearsal, local, throws, traffic, start and configs; the
+    /// stand-in by default.
     #[arg(long, value_name = "PATH")]
     kong: Option<PathBuf>,
-    /// Postgres server for rollout, local, throws, traffic and configs with a real Kong, such as
-    /// postgres://kong:kong@127.0.0.1:5432.
+    /// Postgres server for rollout, rehearsal, local, throws, traffic and configs with a real Kong,
+    /// such as postgres://kong:kong@127.0.0.1:5432.
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
     /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and
@@ -188,7 +190,12 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
     };
 
     match part {
-        Part::Rollout | Part::Local | Part::Throws | Part::Traffic | Part::Configs
+        Part::Rollout
+        | Part::Rehearsal
+        | Part::Local
+        | Part::Throws
+        | Part::Traffic
+        | Part::Configs
             if kong.is_some() && args.pg.is_none() =>
         {
             report.skip("All figures", "a real Kong needs --pg");
@@ -196,6 +203,7 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
         Part::Memory => memory::run(report),
         Part::Agent => agent::run(report, kong, rounds_or(10)),
         Part::Rollout => rollout::run(report, real_kong, rounds_or(3)),
+        Part::Rehearsal => rehearsal::run(report, real_kong, rounds_or(3)),
         Part::Local => local::run(report, real_kong, rounds_or(3)),
         Part::Throws => throws::run(report, real_kong, rounds_or(3)),
         Part::Traffic => traffic::run(report, real_kong),

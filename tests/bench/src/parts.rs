@@ -9,6 +9,7 @@ pub mod fanout;
 pub mod local;
 pub mod memory;
 pub mod plan;
+pub mod rehearsal;
 pub mod resolve;
 pub mod rollout;
 pub mod start;

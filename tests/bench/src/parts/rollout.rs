@@ -1,7 +1,7 @@
 //! Times plugin changes on three idle nodes with default options. It compares an upgrade with two
 //! baselines: a *shell loop* that follows Kong's guide, and *bare signals*, which only reload Kong.
 
-mod by_hand;
+pub(super) mod by_hand;
 
 use std::time::{Duration, Instant};
 

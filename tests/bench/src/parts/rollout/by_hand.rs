@@ -47,7 +47,7 @@ impl ByHand {
             enable_in_conf(conf, name, &plugin_dir);
 
             run_kong(node, &["prepare", "-c", conf, "-p", prefix]);
-            self.reload(node, name, version, || {
+            reload(&self.cluster, node, name, version, || {
                 drop(run_kong(node, &["reload", "-c", conf, "-p", prefix]))
             });
         }
@@ -56,28 +56,35 @@ impl ByHand {
     /// Sends SIGHUP and waits for the new workers. No way of changing a plugin can be faster.
     pub fn signal(&self, name: &str, version: &str) {
         for node in &self.nodes {
-            let master = master_pid(Path::new(str_field(node, "prefix"))).unwrap();
-            self.reload(node, name, version, || signal(&master.into(), "HUP"));
+            reload_by_signal(&self.cluster, node, name, version);
         }
     }
+}
 
-    /// Calls `trigger`, then waits until all workers are new and the Admin API names `version`.
-    fn reload(&self, node: &Value, name: &str, version: &str, trigger: impl FnOnce()) {
-        let prefix = Path::new(str_field(node, "prefix"));
-        let old_workers = Workers::of(prefix).serving;
-        trigger();
+/// Sends SIGHUP to one node, and waits for its new workers.
+pub fn reload_by_signal(cluster: &Cluster, node: &Value, name: &str, version: &str) {
+    let master = master_pid(Path::new(str_field(node, "prefix"))).unwrap();
+    reload(cluster, node, name, version, || {
+        signal(&master.into(), "HUP")
+    });
+}
 
-        let start = Instant::now();
-        while !Workers::of(prefix).have_replaced(&old_workers, old_workers.len())
-            || self.cluster.loaded_version(node, name).as_deref() != Some(version)
-        {
-            assert!(
-                start.elapsed() < TIMEOUT,
-                "{} did not load {name} {version}",
-                prefix.display()
-            );
-            std::thread::sleep(POLL_INTERVAL);
-        }
+/// Calls `trigger`, then waits until all workers are new and the Admin API names `version`.
+fn reload(cluster: &Cluster, node: &Value, name: &str, version: &str, trigger: impl FnOnce()) {
+    let prefix = Path::new(str_field(node, "prefix"));
+    let old_workers = Workers::of(prefix).serving;
+    trigger();
+
+    let start = Instant::now();
+    while !Workers::of(prefix).have_replaced(&old_workers, old_workers.len())
+        || cluster.loaded_version(node, name).as_deref() != Some(version)
+    {
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "{} did not load {name} {version}",
+            prefix.display()
+        );
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -34,6 +34,7 @@ use crate::views::ViewSources;
 
 pub(crate) use install::install;
 pub(crate) use pin::pin;
+pub(crate) use rehearsal::gather_dry_runs;
 pub(crate) use remove::remove;
 pub(crate) use undo::{Obstacle, obstacle_to_undo, undo};
 

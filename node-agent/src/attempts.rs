@@ -21,6 +21,7 @@ use crate::gateway::{Preflight, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::RehearsalReport;
+use kctl_shared::rehearsal_text::describe_failure;
 use kctl_shared::spec::{Failure, Grant, PreflightCheck, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -371,6 +372,23 @@ impl Attempts {
     ) {
         for (plugin, grant) in plugins {
             if let Some(report) = reports.get(plugin) {
+                self.attempt_for_grant(plugin, *grant).rehearsal = Some(report.clone());
+            }
+        }
+    }
+
+    /// Fails each plugin whose report has a failure. It gets no try alone, because it may fail only
+    /// beside another new release. The preflight of the other plugins stays due.
+    pub fn record_failed_rehearsals(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        reports: &BTreeMap<PluginName, RehearsalReport>,
+    ) {
+        for (plugin, grant) in plugins {
+            if let Some(report) = reports.get(plugin)
+                && let Some(failure) = describe_failure(plugin, report)
+            {
+                self.fail(plugin, *grant, failure);
                 self.attempt_for_grant(plugin, *grant).rehearsal = Some(report.clone());
             }
         }

@@ -32,6 +32,7 @@
 
 mod companions;
 pub mod old_workers;
+mod passive;
 mod planner;
 mod preflights;
 pub mod rehearsals;
@@ -205,6 +206,9 @@ fn plan_actions(
         return vec![Action::Confirm];
     }
 
+    if passive::must_leave_kong_alone(spec, observed) {
+        return passive::plan(spec, observed, attempts, now);
+    }
     plan_plugin_actions(spec, observed, attempts, now)
 }
 
@@ -268,22 +272,8 @@ fn plan_plugin_actions(
         actions.push(Action::DeleteIdleLinkDirs);
     }
 
-    if may_only_clean_up(spec, observed) {
-        actions
-            .retain(|action| matches!(action, Action::Delete { .. } | Action::DeleteIdleLinkDirs));
-    }
-
     actions.sort_by_key(|action| rank(action, has_rescue));
     actions
-}
-
-/// A passive agent changes Kong only while an operation runs.
-fn may_only_clean_up(spec: &NodeSpec, observed: &NodeObservation) -> bool {
-    let has_operation = spec
-        .plugins
-        .values()
-        .any(|plugin| !plugin.operation.is_empty());
-    observed.policy.is_passive && !has_operation
 }
 
 /// Whether the node still has to leave its load balancer before a reload. A rescue goes on if the

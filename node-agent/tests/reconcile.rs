@@ -29,6 +29,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::rehearsal::{Difference, DifferenceKind, RehearsalReport, Severity};
 use kctl_shared::spec::{
     Failure, Grant, HoldSpec, KongState, NodeSpec, Placement, PluginSpec, Purpose, ReleaseRef,
 };
@@ -929,4 +931,43 @@ fn a_rehearsal_gives_way_to_an_undo_and_then_runs_again() {
     let mut withdrawn = began_under.clone();
     withdrawn.rehearsals.clear();
     assert!(is_cancelled(&withdrawn));
+
+    let mut extended = began_under.clone();
+    extended
+        .rehearsals
+        .insert(plugin("beta"), Default::default());
+    assert!(is_cancelled(&extended));
+}
+
+#[test]
+fn a_plugin_that_fails_a_shared_rehearsal_is_not_tried_alone() {
+    let mut node = staged_node();
+    let Some(Action::Preflight { plugins, .. }) = node.next_action() else {
+        panic!("no preflight is due")
+    };
+    let mut report = RehearsalReport::default();
+    report.differences.push(Difference {
+        severity: Severity::Failure,
+        kind: DifferenceKind::Error,
+        place: "route pay".into(),
+        request: "GET".into(),
+        change: "200 → 500".into(),
+        repeats: 0,
+    });
+    node.attempts
+        .record_failed_rehearsals(&plugins, &[(plugin("alpha"), report)].into());
+    pass_preflight(&mut node, &["beta", "gamma"]);
+    assert_eq!(node.next_action(), None);
+}
+
+#[test]
+fn a_dry_run_does_not_let_a_passive_agent_change_kong() {
+    let mut node = staged_node();
+    node.observed.policy.is_passive = true;
+    enable(&mut node, &["beta", "gamma"]);
+    let alpha = plugin("alpha");
+    node.spec.plugins.get_mut(&alpha).unwrap().operation = OperationId::new("dry");
+    node.spec.purposes.insert(alpha, Purpose::DryRun);
+    pass_preflight(&mut node, &["alpha"]);
+    assert_eq!(node.next_action(), None);
 }

@@ -311,7 +311,8 @@ fn installed_release(state: &ClusterState, plugin: &Plugin, node: &NodeId) -> Op
 
 /// The grant under which a node enables the release if it joins too late for any wave.
 fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) -> Option<Grant> {
-    if operation.kind == OperationKind::Remove || !operation.target.includes(node) {
+    let installs = operation.kind != OperationKind::Remove && !operation.policy.rehearsal_only;
+    if !installs || !operation.target.includes(node) {
         return None;
     }
     match operation.current_step() {
@@ -402,6 +403,7 @@ fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
         .rfind(|step| step.grant_of(node).is_some());
     match last_dispatched.map(|step| step.kind) {
         None => Purpose::Change,
+        Some(_) if operation.policy.rehearsal_only => Purpose::DryRun,
         Some(StepKind::Restore | StepKind::Unstage) => Purpose::Rescue,
         Some(_) => operation.policy.purpose,
     }

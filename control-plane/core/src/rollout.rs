@@ -314,6 +314,10 @@ impl<'a> PlanningRound<'a> {
             return Some(command);
         }
 
+        if let Some(abort) = rehearsal::plan_abort_of_held_dry_run(self, step) {
+            return Some(abort);
+        }
+
         // A batch rolls back as a whole. This comes before the pause, so that a paused operation
         // follows too.
         if let Some(command) = batch::plan_rollback_with_sibling(self) {
@@ -425,7 +429,8 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
-        let summary = barrier::summarize(self, step);
+        let summary =
+            rehearsal::extend_summary(self.operation, step, barrier::summarize(self, step));
         let checked = traffic::summary::describe_step(self, step);
         // A removal's barrier may rest on a scan for entities. The default grant means "no scan".
         let scanned = fence::required_scan(self.state, self.operation, self.operation.cursor)

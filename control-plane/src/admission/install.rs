@@ -149,6 +149,8 @@ fn version_of(
         .releases
         .get(digest)
         .filter(|release| release.plugin == change.plugin)
+        // The upload of the real install would replace the version of a provisional release.
+        .filter(|release| !(release.provisional && request.dry_run && !request.rehearse))
     {
         Some(release) => Ok(release.version.clone()),
         None if request.dry_run => {

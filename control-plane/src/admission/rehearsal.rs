@@ -6,6 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 
+use super::Decision;
 use crate::rollout::rehearsal::{choose_node, runs_former_release};
 use crate::rollout::runbook;
 use crate::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
@@ -80,12 +81,18 @@ pub(super) fn reduce_to_rehearsal(
     if let Some(gap) = rehearsal.report().and_then(|report| report.gaps.first()) {
         return Err(reject(&gap.reason));
     }
+    let group = &operation.group;
+    if sources.state.is_group_held(group) {
+        return Err(reject(&format!("group {group} is held"))
+            .hint(format!("when that is over: kctl group unhold {group}")));
+    }
     let nodes = operation.nodes();
     let node = choose_node(
         sources.state,
         sources.fleet,
         sources.now,
         operation,
+        &[],
         nodes.iter(),
     )
     .map_err(|obstacle| reject(obstacle.reason()))?;
@@ -98,4 +105,39 @@ pub(super) fn reduce_to_rehearsal(
     // A pause would keep the plugin locked.
     policy.on_failure = OnFailure::Rollback;
     Ok(())
+}
+
+/// Moves the dry runs of a batch to one node, if there is one that can rehearse them all.
+pub(crate) fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
+    let dry_runs: Vec<_> = decisions
+        .iter_mut()
+        .filter_map(|decision| match decision {
+            Decision::Start(operation) if operation.policy.rehearsal_only => Some(operation),
+            _ => None,
+        })
+        .collect();
+    let copies: Vec<_> = dry_runs.iter().map(|part| Operation::clone(part)).collect();
+    for operation in dry_runs {
+        let siblings: Vec<_> = copies
+            .iter()
+            .filter(|other| other.id != operation.id)
+            .collect();
+        let group = operation.group.clone();
+        let targets = sources
+            .state
+            .staying_nodes_of(&group)
+            .map(|(node, _)| node)
+            .filter(|node| operation.target.includes(node));
+        let choice = choose_node(
+            sources.state,
+            sources.fleet,
+            sources.now,
+            operation,
+            &siblings,
+            targets,
+        );
+        if let Ok(node) = choice {
+            operation.steps = runbook::rehearse(node);
+        }
+    }
 }

@@ -4,8 +4,8 @@
 //! An undo installs the release of an earlier revision. It also restores the plugin's
 //! configurations in Kong (*entities*), if the last removal deleted any.
 //!
-//! A running operation locks the plugin. If traffic shows harm to clients, the undo does not fail
-//! on that lock: [`obstacle_to_undo`] says how to get past the operation.
+//! A running operation locks the plugin. If it is a dry run, or traffic shows harm to clients, the
+//! undo does not fail on that lock: [`obstacle_to_undo`] says how to get past the operation.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -131,8 +131,10 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
     }
 }
 
-/// A running operation that locks a plugin while clients are harmed.
+/// A running operation that locks a plugin, but must not stop its undo.
 pub(crate) enum Obstacle {
+    /// A dry run gives way to every undo.
+    DryRun(OperationId),
     /// The operation causes the harm, so aborting it is the undo.
     Harmful(OperationId),
     /// The operation must be aborted before the undo can begin.
@@ -159,6 +161,16 @@ pub(crate) fn obstacle_to_undo(
         return Ok(None);
     }
 
+    // An undo that is going to be rejected must abort nothing.
+    let validate_undo = || {
+        let state = &copy_without_lock(sources.state, &group, &plugin);
+        undo(ViewSources { state, ..sources }, request)
+    };
+    if running.policy.rehearsal_only {
+        validate_undo()?;
+        return Ok(Some(Obstacle::DryRun(running.id.clone())));
+    }
+
     // Only harm justifies an abort, and not that of another undo or of a downgrade.
     let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
     if harmed_nodes.is_empty() || running.policy.purpose.goes_back() {
@@ -179,13 +191,7 @@ pub(crate) fn obstacle_to_undo(
         return Ok(Some(Obstacle::Harmful(running.id.clone())));
     }
 
-    // An undo that is going to be rejected must abort nothing, so validate it first.
-    let unlocked_state = copy_without_lock(sources.state, &group, &plugin);
-    let unlocked_sources = ViewSources {
-        state: &unlocked_state,
-        ..sources
-    };
-    undo(unlocked_sources, request)?;
+    validate_undo()?;
     Ok(Some(Obstacle::InTheWay(running.id.clone())))
 }
 

@@ -86,13 +86,15 @@ impl Api {
                 ..install
             })
             .collect();
-        let decisions = self.publisher.view(|sources| {
+        let mut decisions = self.publisher.view(|sources| {
             decide_parts(
                 &parts,
                 |part| &part.plugin,
                 |part| admission::install(sources, part),
             )
         })?;
+        self.publisher
+            .view(|sources| admission::gather_dry_runs(sources, &mut decisions));
         let only_plans = request.dry_run && !request.rehearse;
         self.start_batch(batch, decisions, only_plans).await
     }

@@ -47,7 +47,11 @@ impl Api {
         } = operation;
         let no_new_signature = "";
         self.publisher.view(|sources| {
-            sources.state.releases.contains_key(release)
+            sources
+                .state
+                .releases
+                .get(release)
+                .is_some_and(|stored| !stored.provisional)
                 && ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok()
         })
     }

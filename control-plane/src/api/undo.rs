@@ -1,7 +1,8 @@
 //! Decides on the undo of a plugin, and first clears away an operation that blocks it.
 //!
 //! Normally a running operation makes the plugin busy. While traffic shows harm to clients, the
-//! undo aborts that operation instead (I24: an undo that ends harm does not wait).
+//! undo aborts that operation instead (I24: an undo that ends harm does not wait). It always ends a
+//! dry run.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use super::Api;
 use super::batch::derive_request_id;
 use super::intervention::InterventionRequest;
 use crate::admission::{self, Decision, Obstacle, request};
-use crate::state::operation::RequestKey;
+use crate::state::Command;
+use crate::state::operation::{Intervention, RequestKey};
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
 const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,6 +45,11 @@ impl Api {
                     .await?;
                 self.wait_for_end(&operation).await;
             }
+            Some(Obstacle::DryRun(operation)) => {
+                let id = derive_request_id(&key.id, &request.group, operation.as_str());
+                self.end_dry_run(&operation, RequestKey { id, ..key })
+                    .await?;
+            }
             Some(Obstacle::Ending(operation)) => self.wait_for_end(&operation).await,
         }
 
@@ -59,6 +66,20 @@ impl Api {
             .await
         {
             Err(fault) if fault.code != Code::OPERATION_ROLLING_BACK => Err(fault),
+            _ => Ok(()),
+        }
+    }
+
+    /// It is no error if the operation has just ended by itself.
+    async fn end_dry_run(&self, operation: &OperationId, key: RequestKey) -> Result<(), Fault> {
+        let command = Command::Intervene {
+            operation: operation.clone(),
+            request: key,
+            reason: "an undo was requested".into(),
+            what: Intervention::Undo,
+        };
+        match self.propose(command).await {
+            Err(fault) if fault.code != Code::OPERATION_ENDED => Err(fault),
             _ => Ok(()),
         }
     }

@@ -156,8 +156,8 @@ pub struct ProbeArgs {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct WatchArgs {
-    /// Do not rehearse the change or watch it on real traffic, and do not take it back for what
-    /// clients get.
+    /// Do not check what clients get, and do not take the change back for it. An upgrade of a
+    /// plugin is then not rehearsed either.
     #[arg(long, help_heading = "Rollout")]
     pub no_traffic_check: bool,
 }

@@ -70,17 +70,19 @@ impl Agent {
                     .record_rehearsals(plugins, &rehearsals.reports);
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
+            Err(failure) if failure.code == Code::REHEARSAL_FAILED => {
+                self.ledger.update("ledger.failed", |record| {
+                    record
+                        .attempts
+                        .record_failed_rehearsals(plugins, &rehearsals.reports);
+                });
+                tracing::warn!(plugins = join_names(plugins), %failure, "failed");
+            }
             Err(failure) => {
                 // If several plugins were tested together, it is not yet known which one is faulty.
                 let mut is_final = false;
                 self.ledger.update("ledger.failed", |record| {
                     is_final = record.attempts.record_failed_preflight(plugins, &failure);
-                    // Otherwise the next try, or another node, makes the report.
-                    if is_final && failure.code == Code::REHEARSAL_FAILED {
-                        record
-                            .attempts
-                            .record_rehearsals(plugins, &rehearsals.reports);
-                    }
                 });
                 let outcome = if is_final {
                     "failed"

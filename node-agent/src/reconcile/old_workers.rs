@@ -37,7 +37,7 @@ pub fn find_obstacle(
     let limit = match spec.purpose(plugin) {
         // A bug that tests switch on, to show that they would catch it.
         _ if Mutant::RescueWaitsForOldWorkers.is_planted() => usual_limit,
-        Purpose::Change => usual_limit,
+        Purpose::DryRun | Purpose::Change => usual_limit,
         Purpose::Fix => usual_limit.saturating_add(SETS_OF_A_ROLLBACK),
         // Both go back to a former release.
         Purpose::Return | Purpose::Rescue => return None,

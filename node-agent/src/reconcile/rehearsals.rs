@@ -91,7 +91,24 @@ pub fn must_cancel(
         .purposes
         .iter()
         .any(|(plugin, purpose)| purpose.goes_back() && has_new_grant(plugin));
-    is_withdrawn || begins_way_back
+    is_withdrawn || begins_way_back || adds_test(spec, newer)
+}
+
+/// Whether `newer` asks for another rehearsal or preflight. The plugins of a batch reach the node
+/// one after another, but have to be rehearsed together.
+fn adds_test(spec: &NodeSpec, newer: &NodeSpec) -> bool {
+    let adds_rehearsal = newer
+        .rehearsals
+        .keys()
+        .any(|plugin| !spec.rehearsals.contains_key(plugin));
+    let adds_preflight = newer.plugins.iter().any(|(name, plugin)| {
+        let had_none = spec
+            .plugins
+            .get(name)
+            .is_none_or(|former| former.preflight.is_none());
+        had_none && plugin.preflight.is_some()
+    });
+    adds_rehearsal || adds_preflight
 }
 
 /// Drops the preflights with a rehearsal from `actions`, while work for a way back is due.

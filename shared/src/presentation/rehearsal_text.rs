@@ -68,11 +68,29 @@ pub fn summarize(operation: &OperationView) -> Option<String> {
 /// The failure with which the report stops the upgrade, if it does.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
     let first = report.failures().next()?;
+    let advice = advise(
+        report
+            .failures()
+            .map(|failure| accepting_word(failure.kind)),
+    );
+    let message = format!("{plugin} failed its rehearsal: {first}. {advice}");
+    Some(Failure::new(Code::REHEARSAL_FAILED, message))
+}
+
+/// What the user can do about the failed rehearsals of one command.
+pub fn advise_on_failures(operations: &[OperationView]) -> String {
+    let failures = operations
+        .iter()
+        .flat_map(|operation| &operation.rehearsal)
+        .flat_map(|rehearsal| &rehearsal.differences)
+        .filter(|difference| Severity::parse(&difference.severity) == Some(Severity::Failure));
+    advise(failures.map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word)))
+}
+
+/// `words` has the [`accepting_word`] of each failure.
+fn advise(words: impl Iterator<Item = Option<&'static str>>) -> String {
     // `--accept` helps only if it covers every failure.
-    let effects: Option<BTreeSet<_>> = report
-        .failures()
-        .map(|failure| accepting_word(failure.kind))
-        .collect();
+    let effects: Option<BTreeSet<_>> = words.collect();
     let way_on = match effects {
         Some(effects) => {
             format!(
@@ -82,10 +100,7 @@ pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option
         }
         None => "To install it anyway, add --no-traffic-check".to_owned(),
     };
-    let message = format!(
-        "{plugin} failed its rehearsal: {first}. {way_on}; to reproduce it: kctl plugin try PATH"
-    );
-    Some(Failure::new(Code::REHEARSAL_FAILED, message))
+    format!("{way_on}; to reproduce it: kctl plugin try PATH")
 }
 
 /// The value of `--accept` that allows this kind of difference.

@@ -10,6 +10,8 @@ word_enum! {
     /// Ordered by urgency.
     #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum Purpose {
+        /// The node only fetches, rehearses and deletes a release.
+        DryRun = "dry-run",
         /// An ordinary change.
         #[default]
         Change = "change",

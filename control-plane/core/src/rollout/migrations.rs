@@ -34,7 +34,7 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
 
     let changing_groups: Vec<_> = state
         .live_operations()
-        .filter(|operation| can_bring_older_release(operation))
+        .filter(|operation| !operation.policy.rehearsal_only && can_bring_older_release(operation))
         .map(|operation| &operation.group)
         .collect();
 

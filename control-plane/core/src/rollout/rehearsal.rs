@@ -15,11 +15,13 @@ use kctl_shared::time::Timestamp;
 use super::fleet::{Fleet, Liveness};
 use super::gate::WaveGate;
 use super::on_failure::pause_or_roll_back;
-use super::{PlanningRound, batch, limits};
+use super::{PlanningRound, batch, limits, runbook};
+use crate::state::batch::siblings;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;
 use crate::state::operation::{
-    OnFailure, Operation, Rehearsal, Rehearser, Step, StepKind, Verdict,
+    Intervention, OnFailure, Operation, Rehearsal, Rehearser, RequestKey, Step, StepKind,
+    TrafficCheck, Verdict,
 };
 
 /// Why a node cannot rehearse. The further down, the closer the node is to being able.
@@ -61,7 +63,40 @@ impl Suitability {
     }
 }
 
-/// Chooses the best of `nodes`. Among equals, that is one which starts a scratch Kong anyway.
+/// Orders the nodes that can rehearse, the best first. Earlier fields weigh more.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// How many rehearsals of the batch went to another node, or cannot run on this one.
+    missed_rehearsals: usize,
+    suitability: Suitability,
+    needs_extra_scratch_kong: bool,
+}
+
+impl Rank {
+    fn of(
+        node: &NodeId,
+        status: &NodeStatus,
+        operation: &Operation,
+        siblings: &[&Operation],
+    ) -> Self {
+        let is_missed = |sibling: &Operation| match &sibling.rehearsal {
+            Some(Rehearsal::Due) => {
+                !sibling.target.includes(node) || !runs_former_release(sibling, status)
+            }
+            Some(Rehearsal::Running(rehearser)) => rehearser.node != *node,
+            Some(Rehearsal::Finished { .. }) | None => false,
+        };
+        let mut batch = siblings.iter().copied().chain([operation]);
+        Self {
+            missed_rehearsals: siblings.iter().filter(|sibling| is_missed(sibling)).count(),
+            suitability: Suitability::of(&status.kong),
+            needs_extra_scratch_kong: !batch.all(|part| part.needs_scratch_kong_on(node)),
+        }
+    }
+}
+
+/// Chooses the best of `nodes`. If possible, the `siblings` in the operation's batch get the same
+/// one, because releases may fail only together.
 ///
 /// # Errors
 /// The obstacle of the node that came closest.
@@ -70,6 +105,7 @@ pub fn choose_node<'a>(
     fleet: &Fleet,
     now: Timestamp,
     operation: &Operation,
+    siblings: &[&Operation],
     nodes: impl Iterator<Item = &'a NodeId>,
 ) -> Result<&'a NodeId, Obstacle> {
     let assess = |node: &NodeId| {
@@ -84,21 +120,18 @@ pub fn choose_node<'a>(
         if fleet.level(node) < Some(Level::FIVE) {
             return Err(Obstacle::OldAgent);
         }
-        Ok(Suitability::of(&status.kong))
+        Ok(Rank::of(node, status, operation, siblings))
     };
 
     let mut closest = Obstacle::Unavailable;
     let mut candidates = Vec::new();
     for node in nodes {
         match assess(node) {
-            // `false` sorts first.
-            Ok(suitability) => {
-                candidates.push((suitability, !operation.needs_scratch_kong_on(node), node))
-            }
+            Ok(rank) => candidates.push((rank, node)),
             Err(obstacle) => closest = closest.max(obstacle),
         }
     }
-    let (_, _, best) = candidates.into_iter().min().ok_or(closest)?;
+    let (_, best) = candidates.into_iter().min().ok_or(closest)?;
     Ok(best)
 }
 
@@ -164,6 +197,58 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
     (!step.has_open_nodes()).then(|| pause_or_roll_back(round, OnFailure::Rollback, failure, None))
 }
 
+/// Aborts a dry run under a hold, because it would lock its plugin for as long as that lasts.
+pub(super) fn plan_abort_of_held_dry_run(
+    round: &PlanningRound<'_>,
+    step: &Step,
+) -> Option<Command> {
+    let operation = round.operation;
+    if !operation.policy.rehearsal_only {
+        return None;
+    }
+    let reason = if round.state.is_group_held(&operation.group) {
+        format!("group {} is held", operation.group)
+    } else {
+        let node = step.nodes.keys().find(|node| round.state.is_held(node))?;
+        format!("node {node} is held")
+    };
+    Some(Command::Intervene {
+        operation: operation.id.clone(),
+        request: RequestKey {
+            id: format!("{}/held", operation.id),
+            body: String::new(),
+        },
+        reason,
+        what: Intervention::Abort {
+            from: operation.cursor,
+            steps: runbook::rollback(operation),
+        },
+    })
+}
+
+/// Continues "not rehearsed, because", for an operation that [`began_below_level`].
+pub(crate) const OLDER_MEMBER: &str = "a member ran an older kctl";
+
+/// Whether the upgrade has no rehearsal only because it began below feature level 5. It could not
+/// even store that.
+pub(crate) fn began_below_level(operation: &Operation) -> bool {
+    operation.rehearsal.is_none()
+        && operation
+            .previous
+            .is_some_and(|previous| previous != operation.release)
+        && operation.undo_to.is_none()
+        && operation.policy.traffic == TrafficCheck::Enforce
+}
+
+/// Notes a missing rehearsal in the `summary` of the preflight, which every level can store.
+pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String) -> String {
+    if step.kind == StepKind::Preflight && began_below_level(operation) {
+        format!("{summary}; not rehearsed, because {OLDER_MEMBER}")
+    } else {
+        summary
+    }
+}
+
 /// Keeps the barrier closed until there is a report. All nodes have their verdicts by now.
 pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let Some(rehearsal) = rehearsal_in(round, step).filter(|it| it.report().is_none()) else {
@@ -197,11 +282,13 @@ fn rehearsal_in<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<&'a Rehear
 }
 
 fn choose_in_step<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Result<&'a NodeId, Obstacle> {
+    let siblings: Vec<_> = siblings(round.state, round.operation).collect();
     choose_node(
         round.state,
         round.fleet,
         round.now,
         round.operation,
+        &siblings,
         remaining_nodes(step),
     )
 }

@@ -254,7 +254,11 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
     match command {
         Command::StartOperation { operation } => state.requests.contains_key(&operation.request_id),
         Command::Intervene { request, .. } => state.requests.contains_key(&request.id),
-        Command::RegisterRelease { release } => state.releases.contains_key(&release.digest),
+        // An upload replaces a provisional record.
+        Command::RegisterRelease { release } => state
+            .releases
+            .get(&release.digest)
+            .is_some_and(|stored| !stored.provisional),
         Command::RegisterNode {
             node,
             group,

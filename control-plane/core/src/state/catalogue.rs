@@ -48,10 +48,9 @@ pub fn ensure_same_content(
     }
 }
 
-/// Whether the release is left from a rehearsal that never started, as after Ctrl-C.
+/// Whether the release is left from a dry run that has ended or never started.
 fn is_replaceable(state: &ClusterState, release: &Release) -> bool {
     release.provisional
-        && !release.retained
         && state
             .live_operations()
             .all(|operation| operation.release != release.digest)
@@ -202,7 +201,8 @@ pub(super) fn register_release(
         !(other.provisional && has_same_version && *digest != release.digest)
     });
 
-    // If the same files were registered before, even under another version, that record stays.
+    replace_provisional_record(state, at, &release);
+    // Any other record of the same files stays, even if it has another version.
     let stored = state.releases.entry(release.digest).or_insert(Release {
         registered_at: at.proposed_at,
         retained: false,
@@ -217,6 +217,22 @@ pub(super) fn register_release(
         state.generation = at.index;
     }
     Ok(vec![event])
+}
+
+/// Lets `release` replace the record that a dry run has made of the same files.
+fn replace_provisional_record(state: &mut ClusterState, at: LogStamp, release: &Release) {
+    if let Some(stored) = state.releases.get_mut(&release.digest)
+        && stored.provisional
+    {
+        *stored = Release {
+            registered_at: at.proposed_at,
+            retained: false,
+            signatures: std::mem::take(&mut stored.signatures),
+            ..release.clone()
+        };
+        // The dry run may still run, and then a spec names the release.
+        state.generation = at.index;
+    }
 }
 
 fn evict_excess_signatures(release: &mut Release) {
@@ -250,6 +266,17 @@ fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature
 fn is_signed_by(release: &Release, key: &str, signatures: Vec<&str>) -> bool {
     let keys = BTreeSet::from([key.to_owned()]);
     signature::check(&keys, signatures, &release.plugin, &release.digest).is_ok()
+}
+
+/// Drops the release of a dry run, unless somebody else needs it.
+pub(super) fn drop_if_replaceable(state: &mut ClusterState, digest: &Digest) {
+    if state
+        .releases
+        .get(digest)
+        .is_some_and(|release| is_replaceable(state, release))
+    {
+        state.releases.remove(digest);
+    }
 }
 
 /// Drops releases of `plugin` that no group has, no running operation needs and no operation ever

@@ -76,6 +76,7 @@ pub(super) fn intervene(
         reason: reason.clone(),
         failure: None,
     };
+    let is_dry_run = operation.policy.rehearsal_only;
     let mut events = vec![event];
     match intervention {
         Intervention::Pause => pace::pause(state, at, id, reason)?,
@@ -83,6 +84,9 @@ pub(super) fn intervene(
         Intervention::Promote { step } => pace::promote(state, id, step)?,
         Intervention::Retry { from, steps } => retry::retry(state, at, id, from, steps)?,
         Intervention::Excuse { node } => excuse::excuse(state, at, id, &node, reason)?,
+        Intervention::Abort { .. } | Intervention::Undo if is_dry_run => {
+            events.extend(abort::end_dry_run(state, at, id, &reason)?)
+        }
         Intervention::Abort { from, steps } => {
             events.extend(abort::abort(state, at, id, from, reason, steps)?)
         }

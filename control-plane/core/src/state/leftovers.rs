@@ -62,6 +62,11 @@ fn find_excused_nodes(operation: &Operation) -> Vec<NodeId> {
         }
     }
 
+    // An aborted dry run does not wait for its node at all.
+    if operation.policy.rehearsal_only && operation.current_step().is_some() {
+        nodes.extend(operation.dispatched_nodes(&[StepKind::Stage]));
+    }
+
     nodes.retain(|node| !operation.has_departed(node));
     nodes
 }

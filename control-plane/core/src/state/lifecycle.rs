@@ -72,6 +72,12 @@ pub(super) fn start(
     };
     state.requests.insert(operation.request_id.clone(), record);
 
+    // A client of the API may install what a dry run has uploaded.
+    if !operation.policy.rehearsal_only
+        && let Some(release) = state.releases.get_mut(&operation.release)
+    {
+        release.provisional = false;
+    }
     lock_plugin(state, at, &operation);
     if is_start_visible_in_specs(state, &operation) {
         state.generation = at.index;
@@ -329,7 +335,11 @@ pub(super) fn end(
     state.generation = at.index;
     state.ended.push(id.to_owned());
 
-    catalogue::drop_unused_releases(state, &operation.plugin);
+    if operation.policy.rehearsal_only {
+        catalogue::drop_if_replaceable(state, &operation.release);
+    } else {
+        catalogue::drop_unused_releases(state, &operation.plugin);
+    }
     forget_oldest_operations(state);
     forget_details(state);
     vec![Event::OperationFinished {

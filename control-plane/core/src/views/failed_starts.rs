@@ -38,7 +38,7 @@ impl ViewSources<'_> {
         let is_used = plugins.values().any(|plugin| {
             let incoming_release = self
                 .state
-                .running_operation(plugin)
+                .running_change(plugin)
                 .map(|operation| operation.release);
             plugin.release == Some(release) || incoming_release == Some(release)
         });

@@ -14,14 +14,17 @@ impl ViewSources<'_> {
         let mut views = Vec::new();
         for (group, record) in &self.state.groups {
             for (name, plugin) in &record.plugins {
-                views.push(self.plugin(group, name, plugin));
+                // The dry run of an adoption has an entry only to hold its lock.
+                if plugin.release.is_some() || self.state.running_change(plugin).is_some() {
+                    views.push(self.plugin(group, name, plugin));
+                }
             }
         }
         views
     }
 
     pub fn plugin(&self, group: &GroupName, name: &PluginName, plugin: &Plugin) -> v1::PluginView {
-        let operation = self.state.running_operation(plugin);
+        let operation = self.state.running_change(plugin);
         // During the first install, show the release that is coming.
         let installed = plugin
             .installed()
@@ -64,7 +67,9 @@ impl ViewSources<'_> {
             nodes_enabled: nodes_on_release,
             nodes_total: total,
             upgrade,
-            operation: plugin.operation.clone().unwrap_or_default().into(),
+            operation: operation
+                .map(|operation| operation.id.to_string())
+                .unwrap_or_default(),
             files: release.map_or_else(Vec::new, |release| {
                 release.files.iter().map(file_view).collect()
             }),

@@ -1,25 +1,21 @@
 //! The view of an operation's rehearsal.
 
-use kctl_shared::level::Level;
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::{Difference, Gap};
 
 use super::ViewSources;
-use crate::state::operation::{Operation, Rehearsal, TrafficCheck};
+use crate::rollout::rehearsal::{OLDER_MEMBER, began_below_level};
+use crate::state::operation::{Operation, Rehearsal};
 
 impl ViewSources<'_> {
     pub(super) fn rehearsal(&self, operation: &Operation) -> Option<v1::RehearsalView> {
-        // Below feature level 5, the operation cannot even store that it was not rehearsed.
-        let lacks_level = self.state.feature_level < Level::FIVE
-            && operation
-                .previous
-                .is_some_and(|previous| previous != operation.release)
-            && operation.undo_to.is_none()
-            && operation.policy.traffic == TrafficCheck::Enforce;
-        if lacks_level {
-            return Some(build_view(&Rehearsal::skipped(
-                "a member runs an older kctl",
-            )));
+        // An earlier leader may have run a kctl without rehearsals, and the views of its operations
+        // must not change. If it knew them, the summary of the preflight has the note.
+        let ran_under_this_leader = operation
+            .finished_at
+            .is_none_or(|at| at >= self.fleet.leader_since);
+        if ran_under_this_leader && began_below_level(operation) {
+            return Some(build_view(&Rehearsal::skipped(OLDER_MEMBER)));
         }
         operation.rehearsal.as_ref().map(build_view)
     }

@@ -281,6 +281,12 @@ impl Pods {
         self.request(OperationKind::Install, steps);
     }
 
+    /// Starts the dry run of an install on this pod.
+    pub fn start_dry_run(&mut self, name: &str) {
+        self.policy.rehearsal_only = true;
+        self.request(OperationKind::Install, runbook::rehearse(&node(name)));
+    }
+
     pub fn remove(&mut self) {
         let steps = runbook::remove(&self.state, &self.targets(), &self.policy.waves).unwrap();
         self.request(OperationKind::Remove, steps);

@@ -1,9 +1,13 @@
 //! Tests which node rehearses an upgrade, what its report decides, and the dry run.
 
-use kctl_core::desired::node_spec;
+use kctl_core::desired::{boot_spec, node_spec};
+use kctl_core::rollout::rehearsal::choose_node;
 use kctl_core::state::Command;
-use kctl_core::state::model::Release;
-use kctl_core::state::operation::{OnFailure, Phase, Rehearsal, StepKind};
+use kctl_core::state::maintenance::{GroupChange, NodeChange};
+use kctl_core::state::model::{Release, Target};
+use kctl_core::state::operation::{
+    Intervention, OnFailure, Phase, Rehearsal, StepKind, TrafficCheck,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
@@ -13,6 +17,7 @@ use kctl_shared::rehearsal::{Difference, DifferenceKind, RehearsalReport, Severi
 use kctl_shared::spec::{KongFacts, KongRole, KongState, NodeSpec};
 
 use crate::people::ActionCounts;
+use crate::pods::Pods;
 use crate::world::{World, node};
 
 const NODES: usize = 4;
@@ -246,4 +251,105 @@ fn under_faults_and_interventions_no_node_reloads_without_a_report_that_allows_i
         world.finish();
         assert!(world.phase().has_ended(), "seed {seed}");
     }
+}
+
+#[test]
+fn no_spec_of_a_pod_ever_enables_the_release_of_a_dry_run() {
+    let mut pods = Pods::new(&["a", "b"]);
+    pods.start_dry_run("a");
+    pods.start("late");
+    // A round has one command for the operation.
+    pods.run_until(|pods| {
+        assert!(!["a", "b", "late"].iter().any(|pod| pods.is_enabled_on(pod)));
+        let booting = boot_spec(&pods.state, &node(9), pods.new_agent());
+        assert!(booting.plugins.is_empty());
+        pods.operation().phase == Phase::Succeeded
+    });
+}
+
+fn start_dry_run(report: &RehearsalReport) -> World {
+    let mut world = world_that_finds(1, report);
+    world.policy.rehearsal_only = true;
+    upgrade_until_assigned(&mut world);
+    world
+}
+
+#[test]
+fn an_undo_or_a_hold_ends_a_dry_run_without_its_node() {
+    let causes: [fn(&mut World); 3] = [
+        |world| world.intervene(Intervention::Undo).unwrap(),
+        |world| world.change_group(GroupChange::Hold).unwrap(),
+        |world| {
+            world
+                .change_node(&node(0), NodeChange::Hold { drain: false })
+                .unwrap()
+        },
+    ];
+    for cause in causes {
+        for (phase, end) in [
+            (Phase::Progressing, Phase::Aborted),
+            (Phase::RollingBack, Phase::Failed),
+        ] {
+            let mut world = start_dry_run(&failed());
+            world.run_until("the phase", |world| world.phase() == phase);
+            world.freeze(0);
+            cause(&mut world);
+            world.run(2);
+            assert_eq!(world.phase(), end);
+            let spec = node_spec(&world.state, &node(0));
+            assert!(spec.plugins.values().all(|plugin| plugin.staged.len() == 1));
+        }
+    }
+}
+
+#[test]
+fn real_uploads_outlast_a_dry_run_with_their_own_versions() {
+    let mut world = start_dry_run(&passed());
+    let draft = world.state.releases[&world.operation().release].clone();
+    let uploads = [(draft.digest, "2.1.0"), (Digest::of(b"other"), "3.0.0")];
+    for (digest, version) in uploads {
+        let release = Release {
+            digest,
+            version: version.into(),
+            provisional: false,
+            ..draft.clone()
+        };
+        world
+            .try_propose(Command::RegisterRelease { release })
+            .unwrap();
+    }
+    world.finish();
+    for (digest, version) in uploads {
+        assert_eq!(world.state.releases[&digest].version, version);
+    }
+}
+
+#[test]
+fn a_batch_is_rehearsed_on_the_node_that_has_all_its_plugins() {
+    let mut world = world_that_finds(1, &passed());
+    world.install("2.0.0");
+    let mut sibling = world.operation().clone();
+    sibling.target = Target::Nodes([node(3)].into());
+    let nodes = world.nodes();
+    let choice = choose_node(
+        &world.state,
+        &world.fleet,
+        world.now,
+        world.operation(),
+        &[&sibling],
+        nodes.iter(),
+    );
+    assert_eq!(choice, Ok(&node(3)));
+}
+
+#[test]
+fn an_upgrade_that_could_store_no_rehearsal_says_so_in_its_preflight() {
+    let mut world = World::new(1, NODES);
+    world.install("1.0.0");
+    world.finish();
+    world.policy.traffic = TrafficCheck::Enforce;
+    world.install("2.0.0");
+    world.run_until("the first wave", has_reloaded);
+    let mut preflights = world.operation().steps_of(StepKind::Preflight);
+    assert!(preflights.any(|step| step.summary.contains("not rehearsed")));
 }

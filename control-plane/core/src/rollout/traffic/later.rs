@@ -180,6 +180,7 @@ fn is_slowness_accepted(state: &ClusterState, group: &Group, now: Timestamp) -> 
     recent_operations
         .chain(running_operations)
         .filter_map(|id| state.operations.get(id))
+        .filter(|operation| !operation.policy.rehearsal_only)
         .any(|operation| operation.policy.accept.contains(&Accepted::Slower))
 }
 

@@ -43,20 +43,52 @@ pub(super) fn abort(
     reason: String,
     steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
-    let message = if reason.is_empty() {
-        "called off".into()
-    } else {
-        format!("called off: {reason}")
-    };
     roll_back(
         state,
         at,
         id,
         from,
-        Failure::new(Code::ABORTED, message),
+        describe_abort(&reason),
         RollbackCause::Abort,
         steps,
     )
+}
+
+fn describe_abort(reason: &str) -> Failure {
+    let message = if reason.is_empty() {
+        "called off".into()
+    } else {
+        format!("called off: {reason}")
+    };
+    Failure::new(Code::ABORTED, message)
+}
+
+/// Ends a dry run at once, in any phase. Kong has loaded nothing, and the node deletes the files
+/// when its spec no longer names them.
+pub(super) fn end_dry_run(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    reason: &str,
+) -> Result<Vec<Event>, Rejection> {
+    let operation = state.operation(id)?;
+    let has_result = operation.phase == Phase::RollingBack
+        || batch::is_irreversible(operation)
+        || batch::find_irreversible_sibling(state, operation).is_some();
+
+    let operation = operation_mut(state, id)?;
+    operation.interventions.hold = None;
+    for step in &mut operation.steps[operation.cursor..] {
+        step.phase = StepPhase::Skipped;
+    }
+    let phase = if has_result {
+        operation.final_phase()
+    } else {
+        operation.interventions.aborted = true;
+        operation.error = Some(describe_abort(reason));
+        Phase::Aborted
+    };
+    Ok(lifecycle::end(state, at, id, phase))
 }
 
 /// Interrupts the operation at step `from` because of `error`, and continues with the `steps` that

@@ -373,7 +373,7 @@ pub struct Release {
     /// An operation with this release has succeeded once, so it stays in the catalogue for a later
     /// undo.
     pub retained: bool,
-    /// It was uploaded for a rehearsal. While it is unused, other content may take its version.
+    /// Only dry runs have uploaded or used it. While none runs, other content may take its version.
     /// From feature level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub provisional: bool,
@@ -458,7 +458,7 @@ impl ClusterState {
             .is_some_and(|record| record.hold.is_some())
     }
 
-    pub(crate) fn is_group_held(&self, group: &GroupName) -> bool {
+    pub fn is_group_held(&self, group: &GroupName) -> bool {
         self.groups
             .get(group)
             .is_some_and(|record| record.hold.is_some())
@@ -535,6 +535,12 @@ impl ClusterState {
     /// The operation that holds the lock on this plugin.
     pub(crate) fn running_operation(&self, plugin: &Plugin) -> Option<&Operation> {
         self.operations.get(plugin.operation.as_ref()?)
+    }
+
+    /// Like [`Self::running_operation`], but without a dry run.
+    pub(crate) fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
+        self.running_operation(plugin)
+            .filter(|operation| !operation.policy.rehearsal_only)
     }
 
     /// Looks up a running or ended operation.

@@ -31,7 +31,10 @@ impl World {
     /// Starts an install or upgrade on all nodes.
     pub fn install(&mut self, version: &str) {
         let digest = Digest::of(version.as_bytes());
-        let release = empty_release(plugin(), version, digest, self.now);
+        let release = Release {
+            provisional: self.policy.rehearsal_only,
+            ..empty_release(plugin(), version, digest, self.now)
+        };
         assert!(self.propose(Command::RegisterRelease { release }));
         let previous = self.installed_release();
         let nodes = self.nodes();

@@ -3,18 +3,84 @@
 //! An ordinary dry run comes first. It shows which plugins have a former release to compare with,
 //! and only those are uploaded.
 
+use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::operation::Phase;
-use kctl_shared::proto::v1::{OperationAccepted, OperationView};
-use kctl_shared::rehearsal_text::{list_findings, summarize};
+use kctl_shared::proto::v1::{OperationAccepted, OperationView, RehearsalView};
+use kctl_shared::rehearsal_text::{advise_on_failures, list_findings, summarize};
+use serde::Serialize;
 use serde_json::json;
 
 use super::check::CheckedPlugin;
 use super::{Accepted, InstallOptions, start, upload_as};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::{note, prefix_lines};
+use crate::output::{note, prefix_lines, warn};
 use crate::progress;
+
+/// The result of the ordinary dry run.
+#[derive(Default)]
+struct Selection {
+    /// The plugins whose real install would be rehearsed.
+    upgrades: Vec<CheckedPlugin>,
+    skipped: Vec<Skipped>,
+    warnings: Vec<String>,
+}
+
+/// A plugin that is not rehearsed. The field names are part of the output.
+#[derive(Serialize)]
+struct Skipped {
+    plugin: String,
+    version: String,
+    message: String,
+    /// Whether the real install would change the plugin.
+    changes: bool,
+    rehearsal: Option<RehearsalView>,
+}
+
+/// The result of the whole command, because a batch is rolled out completely or not at all.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Verdict {
+    Passed,
+    Failed,
+    /// It ended for a reason that says nothing about the releases.
+    Interrupted,
+}
+
+impl Verdict {
+    fn of(views: &[OperationView]) -> Self {
+        if views.iter().all(|view| view.phase == Phase::Succeeded) {
+            Self::Passed
+        } else if list_causes(views).all(|(code, _)| is_interruption(&code)) {
+            Self::Interrupted
+        } else {
+            Self::Failed
+        }
+    }
+}
+
+fn is_interruption(code: &Code) -> bool {
+    [
+        Code::ABORTED,
+        Code::RESTORED,
+        Code::NO_NODES,
+        Code::NODE_LOST,
+        Code::NODE_DEADLINE,
+        Code::PROGRESS_DEADLINE,
+        Code::DATABASE_UNREACHABLE,
+        Code::KONG_DOWN,
+    ]
+    .contains(code)
+}
+
+/// The code and message of each error that does not just follow from another one.
+fn list_causes(views: &[OperationView]) -> impl Iterator<Item = (Code, &str)> {
+    views
+        .iter()
+        .flat_map(|view| &view.error)
+        .map(|error| (Code::parse(&error.code), error.message.as_str()))
+        .filter(|(code, _)| *code != Code::BATCH_WENT_BACK)
+}
 
 pub async fn run(
     ctx: &CommandContext,
@@ -23,67 +89,102 @@ pub async fn run(
 ) -> Outcome {
     ctx.client.require_level(Level::FIVE, "--rehearse").await?;
     let is_batch = plugins.len() > 1;
-    let upgrades = select_upgrades(ctx, plugins, options).await?;
+    let Selection {
+        upgrades,
+        skipped,
+        warnings,
+    } = select_upgrades(ctx, plugins, options).await?;
+    warn(&warnings);
+    for Skipped {
+        plugin,
+        version,
+        message,
+        changes,
+        ..
+    } in &skipped
+    {
+        note!("– {plugin} {version}: {message}");
+        if *changes && !upgrades.is_empty() {
+            note!(
+                "▲ The others are rehearsed without {plugin} {version}, \
+                 so the real install may have another result."
+            );
+        }
+    }
     let views = if upgrades.is_empty() {
         Vec::new()
     } else {
-        rehearse(ctx, &upgrades, options).await?
+        rehearse(ctx, &upgrades, options, &warnings).await?
     };
 
-    // The shapes are those of a real install.
+    // Except for `skipped`, the shapes are those of a real install.
     let output = match views.first() {
-        first if is_batch => json!({"batch": first.map(|view| &view.batch), "operations": views}),
+        first if is_batch => {
+            let batch = first.map(|view| &view.batch);
+            json!({"batch": batch, "operations": views, "skipped": skipped})
+        }
         Some(view) => json!(view),
-        None => json!({"started": false}),
+        None => json!({"started": false, "skipped": skipped}),
     };
     let names: Vec<_> = upgrades
         .iter()
         .map(|plugin| format!("plugin/{}", plugin.package.plugin))
         .collect();
-    for error in views.iter().filter_map(|view| view.error.as_ref()) {
-        note!("✖ {} {}", error.code, error.message);
-    }
+    let verdict = Verdict::of(&views);
     ctx.printer.print_value(&output, &names.join("\n"), || {
-        views.iter().map(describe_result).collect()
+        views
+            .iter()
+            .map(|view| describe_result(view, verdict))
+            .collect()
     })?;
-    if views.iter().all(|view| view.phase == Phase::Succeeded) {
+    for line in describe_errors(&views) {
+        note!("{line}");
+    }
+    if verdict == Verdict::Passed {
         Ok(())
     } else {
         Err(CliError::OperationFailed)
     }
 }
 
-/// Keeps the plugins whose real install would be rehearsed, and says why the others would not.
 async fn select_upgrades(
     ctx: &CommandContext,
     plugins: Vec<CheckedPlugin>,
     options: &InstallOptions,
-) -> Outcome<Vec<CheckedPlugin>> {
+) -> Outcome<Selection> {
     let mut plan_options = options.clone();
     plan_options.request.rehearse = false;
     // The user's id belongs to the rehearsal.
     plan_options.request.request_id = uuid::Uuid::now_v7().to_string();
     let plans = request_dry_run(ctx, &plugins, &plan_options).await?;
 
-    let mut upgrades = Vec::new();
+    let mut selection = Selection::default();
     for (plugin, plan) in plugins.into_iter().zip(plans) {
-        let release = format!("{} {}", plugin.package.plugin, plugin.package.version);
-        let Some(plan) = plan.operation else {
-            note!("– {release} is already installed; there is nothing to compare.");
-            continue;
-        };
-        if let Some(why_not) = summarize(&plan) {
-            note!("– {release}: {why_not}");
-        } else if plan.rehearsal.is_none() {
-            note!(
-                "– {release} is no upgrade, so there is nothing to compare; \
-                 to run it alone: kctl plugin try PATH"
-            );
-        } else {
-            upgrades.push(plugin);
+        selection.warnings.extend(plan.warnings);
+        match explain_skip(plan.operation.as_ref()) {
+            None => selection.upgrades.push(plugin),
+            Some(message) => selection.skipped.push(Skipped {
+                plugin: plugin.package.plugin.to_string(),
+                version: plugin.package.version.clone(),
+                message,
+                changes: plan.operation.is_some(),
+                rehearsal: plan.operation.and_then(|plan| plan.rehearsal),
+            }),
         }
     }
-    Ok(upgrades)
+    selection.warnings.sort();
+    selection.warnings.dedup();
+    Ok(selection)
+}
+
+/// Why the planned install would not be rehearsed, if so.
+fn explain_skip(plan: Option<&OperationView>) -> Option<String> {
+    let reason = match plan {
+        Some(plan) if plan.rehearsal.is_some() => return summarize(plan),
+        Some(_) => "it is no upgrade. To run it alone: kctl plugin try PATH",
+        None => "it is already installed.",
+    };
+    Some(format!("Not rehearsed, because {reason}"))
 }
 
 /// Starts the rehearsals, and follows them to their end.
@@ -91,10 +192,13 @@ async fn rehearse(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
+    shown_warnings: &[String],
 ) -> Outcome<Vec<OperationView>> {
     let provisional = true;
     upload_as(ctx, plugins, provisional).await?;
     let started = request_dry_run(ctx, plugins, options).await?;
+    let warnings = started.iter().flat_map(|part| &part.warnings);
+    warn(warnings.filter(|warning| !shown_warnings.contains(warning)));
     let labels_and_ids: Vec<_> = started
         .into_iter()
         .filter_map(|part| part.operation)
@@ -124,19 +228,55 @@ async fn request_dry_run(
     })
 }
 
-fn describe_result(view: &OperationView) -> String {
+fn describe_result(view: &OperationView, verdict: Verdict) -> String {
     let release = format!("{} {}", view.plugins.join(" "), view.version);
-    let has_passed = view.phase == Phase::Succeeded;
-    let verdict = if has_passed {
-        format!("✔ {release} would be rolled out")
-    } else {
-        format!("✖ {release} would not be rolled out")
+    let result = match verdict {
+        Verdict::Passed => format!("✔ {release} would be rolled out"),
+        Verdict::Failed => format!("✖ {release} would not be rolled out"),
+        Verdict::Interrupted => format!("✖ {release} could not be rehearsed"),
     };
     let summary = match summarize(view) {
         Some(summary) => format!(" {summary}"),
-        None if has_passed => " It has no configuration to rehearse.".to_owned(),
+        None if verdict == Verdict::Passed => " It has no configuration to rehearse.".to_owned(),
         None => String::new(),
     };
     let findings = prefix_lines("  ", list_findings(view));
-    format!("{findings}{verdict}; nothing was changed.{summary}\n")
+    format!("{findings}{result}; nothing was changed.{summary}\n")
+}
+
+/// The last lines, each with a code and the next command.
+fn describe_errors(views: &[OperationView]) -> Vec<String> {
+    let mut lines: Vec<_> = list_causes(views)
+        .map(|(code, message)| match code {
+            // The message would repeat the first finding.
+            Code::REHEARSAL_FAILED => format!("✖ {code} {}", advise_on_failures(views)),
+            _ => format!("✖ {code} {message}; for help: kctl explain {code}"),
+        })
+        .collect();
+    lines.dedup();
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed_with(code: Code) -> OperationView {
+        let mut view = OperationView::default();
+        view.error.get_or_insert_default().code = code.into();
+        view
+    }
+
+    #[test]
+    fn only_the_cause_decides_the_verdict_of_a_batch() {
+        for (cause, verdict) in [
+            (Code::REHEARSAL_FAILED, Verdict::Failed),
+            (Code::ABORTED, Verdict::Interrupted),
+            (Code::NODE_DEADLINE, Verdict::Interrupted),
+        ] {
+            let views = [Code::BATCH_WENT_BACK, cause].map(failed_with);
+            assert_eq!(Verdict::of(&views), verdict);
+            assert_eq!(describe_errors(&views).len(), 1);
+        }
+    }
 }

@@ -128,6 +128,10 @@ impl Upgrade<'_> {
 
     /// Finds the plugins of each route that the plugin has passed in Kong's order.
     fn compare_order(&self, findings: &mut Findings) {
+        if self.former.plugins.is_empty() || self.new.plugins.is_empty() {
+            // A worker hung before it could tell.
+            return;
+        }
         let before = self.earlier_plugins(self.former);
         let now = self.earlier_plugins(self.new);
         let route_ids: BTreeSet<_> = self

@@ -18,6 +18,8 @@ pub struct Plan {
     pub requests: Vec<Request>,
     /// An entry for each plugin that is upgraded.
     pub coverage: BTreeMap<PluginName, Coverage>,
+    /// Further values that a report must not quote, such as those of Kong's variables.
+    pub secrets: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -139,6 +139,7 @@ async fn plan_workspace(
         routes: contents.describe_routes(lookup.catalog),
         requests,
         coverage,
+        secrets: Vec::new(),
     })
 }
 

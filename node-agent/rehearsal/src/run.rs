@@ -10,6 +10,8 @@ use serde::Deserialize;
 pub struct Run {
     /// In the order in which Kong calls them.
     pub plugins: Vec<LoadedPlugin>,
+    /// Plugins that this Kong lacked, because kctl did not start their servers.
+    pub unserved_plugins: BTreeSet<String>,
     /// Calls outside of requests: `init_worker`, `configure` and their timers.
     pub background: Vec<Call>,
     /// Kong's error log up to the first request, and the output of plugin servers.

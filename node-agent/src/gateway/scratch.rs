@@ -28,7 +28,7 @@ use std::time::Duration;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process_group};
 use sha2::{Digest as _, Sha256};
 
 use self::directory::PrivateDirectory;
@@ -144,6 +144,11 @@ impl Scratch {
         self.directory
             .write(name, text, &self.rights)
             .map_err(|error| scratch_failure(&error))
+    }
+
+    /// The entry of a Lua path that finds the files of [`Self::write`].
+    fn lua_path(&self) -> PathBuf {
+        self.directory.path().join("?.lua")
     }
 
     /// A path at which one of Kong's commands can create a file.
@@ -302,6 +307,9 @@ fn kill_all(prefix: &Path) {
         // List the children first, because they lose their parent when the master ends.
         let children = process::descendants(tree.master.pid);
         signal(tree.master.pid, Signal::KILL);
+        // A master that is still starting may have forked since.
+        let _empty =
+            Pid::from_raw(tree.master.pid).map(|group| kill_process_group(group, Signal::KILL));
         children
             .into_iter()
             .for_each(|pid| signal(pid, Signal::KILL));

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
-const LAYERS: [(&str, &[&str]); 12] = [
+const LAYERS: [(&str, &[&str]); 13] = [
     ("shared", &[]),
     ("kong-config", &["shared"]),
     ("package", &["shared"]),
@@ -18,9 +18,17 @@ const LAYERS: [(&str, &[&str]); 12] = [
         &["shared", "kong-config", "package", "net", "core"],
     ),
     ("conf-editor", &["shared"]),
+    ("rehearsal", &["shared", "kong-config"]),
     (
         "node-agent",
-        &["shared", "kong-config", "package", "net", "conf-editor"],
+        &[
+            "shared",
+            "kong-config",
+            "package",
+            "net",
+            "conf-editor",
+            "rehearsal",
+        ],
     ),
     (
         "doctor",

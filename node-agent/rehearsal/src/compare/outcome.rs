@@ -8,7 +8,7 @@ use super::report::Change;
 use super::requests::Pair;
 use super::{Upgrade, secrets};
 use crate::plan::{Origin, Request};
-use crate::run::{Answer, Call, Exchange};
+use crate::run::{Answer, Call, Exchange, Phase};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Outcome {
@@ -40,7 +40,7 @@ impl Outcome {
         Self {
             end,
             has_passed: exchange.upstream.is_some() || is_served_by_other,
-            has_thrown: find_error(exchange).is_some(),
+            has_thrown: find_error(exchange, plugin).is_some(),
         }
     }
 
@@ -77,10 +77,13 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// The first uncaught error that the rehearsal itself has not caused.
-pub(super) fn find_error(exchange: &Exchange) -> Option<&Call> {
-    let mut calls = exchange.calls.iter();
-    calls.find(|call| call.error.is_some() && call.need.is_none())
+/// The first uncaught error that the rehearsal itself has not caused. That of another plugin than
+/// `plugin` counts only if it affects the answer.
+pub(super) fn find_error<'a>(exchange: &'a Exchange, plugin: &str) -> Option<&'a Call> {
+    exchange.calls.iter().find(|call| {
+        let affects_answer = !call.is_timer && call.phase != Phase::Log;
+        call.error.is_some() && call.need.is_none() && (call.plugin == plugin || affects_answer)
+    })
 }
 
 impl Upgrade<'_> {
@@ -107,7 +110,7 @@ impl Upgrade<'_> {
             _ => Severity::Warning,
         };
 
-        let text = match find_error(pair.new) {
+        let text = match find_error(pair.new, self.plugin) {
             Some(call) => {
                 let error = secrets::describe_error(self.plan, call);
                 format!("{former} → {new}, {error}")

@@ -1,14 +1,15 @@
 //! Judges each request of an upgrade, in the steps that `compare.rs` lists.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use kctl_shared::rehearsal::Severity;
 
+use super::needs::Excuses;
 use super::outcome::Outcome;
 use super::report::{Change, Findings};
 use super::{ROUNDS, Upgrade, details, needs};
-use crate::plan::{Origin, Request};
-use crate::run::{Exchange, Phase};
+use crate::plan::{Origin, Request, Route};
+use crate::run::{Answer, Exchange, Phase};
 
 const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
 
@@ -32,13 +33,9 @@ impl Pair<'_> {
 /// The changes of a request, or the reason why it was not rehearsed.
 type Judgement = Result<Vec<Change>, String>;
 
-/// The changes of outcome that a lack of the network or the database explains, with that reason. A
-/// plugin may remember such a failure, and repeat it on other routes without asking again.
-type Excuses = BTreeMap<(Outcome, Outcome), String>;
-
 impl Upgrade<'_> {
     pub(super) fn compare_requests(&self, findings: &mut Findings) {
-        let mut excuses = Excuses::new();
+        let mut excuses = Excuses::default();
         for (index, request) in self.requests() {
             if let Err(reason) = self.compare_request(index, request, &mut excuses, findings) {
                 let place = match request.origin {
@@ -62,12 +59,7 @@ impl Upgrade<'_> {
         let place = self.name_route(index, request);
         let name = name_request(request);
 
-        // No real client is a consumer without credentials, or can skip a plugin. So the changes of
-        // such requests only warn.
-        let worst = match request.consumer_id() {
-            Some(_) => Severity::Warning,
-            None => Severity::Failure,
-        };
+        let worst = self.choose_worst_severity(index, request);
         let judgement = self.judge(request, &rounds, excuses);
         for change in judgement.iter().flatten() {
             findings.add_for_request(index, &place, &name, change.clone().at_most(worst));
@@ -93,6 +85,19 @@ impl Upgrade<'_> {
         self.check_plugin_was_tested(request, first.bypassed())
     }
 
+    /// No real client is a consumer without credentials, or gets around a plugin. So the changes of
+    /// such requests only warn, as those of a bypass do.
+    fn choose_worst_severity(&self, index: usize, request: &Request) -> Severity {
+        let lacks_plugin = self
+            .find_route(index, request)
+            .is_some_and(|route| !route.plugins.is_disjoint(&self.new.unserved_plugins));
+        if lacks_plugin || request.consumer_id().is_some() {
+            Severity::Warning
+        } else {
+            Severity::Failure
+        }
+    }
+
     fn pair_rounds(&self, index: usize) -> Vec<Pair<'_>> {
         let former = self.former.exchanges_of(index);
         let pairs = former.iter().zip(self.new.exchanges_of(index));
@@ -103,36 +108,62 @@ impl Upgrade<'_> {
     }
 
     fn judge(&self, request: &Request, rounds: &[Pair<'_>], excuses: &mut Excuses) -> Judgement {
+        let mut changes = BTreeSet::new();
         for pair in rounds {
-            let former = Outcome::of(pair.former, self.plugin);
-            let new = Outcome::of(pair.new, self.plugin);
-            let need = self.find_need(*pair);
-            if former == new || self.noise.explains(former, new) {
-                match need {
-                    Some(reason) => return Err(reason),
-                    None => continue,
-                }
+            match self.judge_outcome(request, *pair, excuses) {
+                Ok(change) => changes.extend(change),
+                Err(reason) if changes.is_empty() => return Err(reason),
+                Err(_) => break,
             }
-
-            if let Some(reason) = need {
-                let reason = format!("{reason} (without it: {former} → {new})");
-                excuses.insert((former, new), reason);
-            }
-            if let Some(reason) = excuses.get(&(former, new))
-                && !self.has_stopped_checking(*pair)
-            {
-                return Err(reason.clone());
-            }
-            return Ok(vec![self.classify(request, *pair)]);
         }
-        Ok(details::compare(self, rounds))
+        Ok(match changes.pop_first() {
+            Some(worst) => vec![worst],
+            None => details::compare(self, rounds),
+        })
+    }
+
+    fn judge_outcome(
+        &self,
+        request: &Request,
+        pair: Pair<'_>,
+        excuses: &mut Excuses,
+    ) -> Result<Option<Change>, String> {
+        let former = Outcome::of(pair.former, self.plugin);
+        let new = Outcome::of(pair.new, self.plugin);
+        if self.has_stopped_checking(pair) {
+            return Ok(Some(self.classify(request, pair)));
+        }
+
+        if let Some(reason) = self.find_need(pair).or_else(|| excuses.recall(former, new)) {
+            excuses.remember(former, new, &reason);
+            return Err(if former == new {
+                reason
+            } else {
+                format!("{reason} (without it: {former} → {new})")
+            });
+        }
+        if former == new {
+            Ok(None)
+        } else if pair.former.answer == Answer::TimedOut {
+            Err("the former release does not answer in time".into())
+        } else if self.noise.explains(former, new) {
+            Err("the former release's answers vary".into())
+        } else {
+            Ok(Some(self.classify(request, pair)))
+        }
     }
 
     fn find_need(&self, pair: Pair<'_>) -> Option<String> {
-        needs::find_in_exchange(pair.new, self.plugin)
-            .or_else(|| needs::find_in_exchange(pair.former, self.plugin))
-            .or_else(|| needs::find_in_background(self.new, self.plugin))
-            .or_else(|| needs::find_in_background(self.former, self.plugin))
+        let need_of = |exchange, run| {
+            needs::find_in_exchange(exchange, self.plugin)
+                .or_else(|| needs::find_in_background(run, self.plugin))
+        };
+        let own_need = need_of(pair.new, self.new);
+        // What the former release lacked cannot make the new one throw.
+        if Outcome::of(pair.new, self.plugin).is_breakdown() {
+            return own_need;
+        }
+        own_need.or_else(|| need_of(pair.former, self.former))
     }
 
     /// Whether the plugin denied a request that now passes without a look from the plugin. A
@@ -167,7 +198,7 @@ impl Upgrade<'_> {
         }
     }
 
-    fn name_route(&self, index: usize, request: &Request) -> String {
+    fn find_route(&self, index: usize, request: &Request) -> Option<&Route> {
         let route_id = match &request.origin {
             Origin::Generated(sample) => Some(&sample.route_id),
             Origin::Probe => {
@@ -175,7 +206,11 @@ impl Upgrade<'_> {
                 exchange.and_then(|exchange| exchange.route_id.as_ref())
             }
         };
-        match route_id.and_then(|id| self.plan.routes.get(id)) {
+        self.plan.routes.get(route_id?)
+    }
+
+    fn name_route(&self, index: usize, request: &Request) -> String {
+        match self.find_route(index, request) {
             Some(route) => format!("route {}", route.label),
             None => "no route".into(),
         }

@@ -1,5 +1,6 @@
 //! Removes secrets from the messages of Kong and its plugins, which may quote any value.
 
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
 use kctl_kong_config::secret::Secrets;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -48,7 +49,7 @@ fn mask(secrets: Vec<Value>, text: &str) -> String {
 }
 
 fn collect_secrets(plan: &Plan) -> Vec<Value> {
-    let mut secrets = Vec::new();
+    let mut secrets = vec![json!(plan.secrets)];
     let lists = plan.document.as_object().into_iter().flatten();
     for entity in lists.filter_map(|(_, list)| list.as_array()).flatten() {
         secrets.extend(SECRET_FIELDS.map(|field| entity[field].clone()));
@@ -67,6 +68,10 @@ fn collect_secrets(plan: &Plan) -> Vec<Value> {
         for word in words {
             secrets.push(word.into());
             secrets.push(percent_decode_str(word).decode_utf8_lossy().into());
+            // `Basic` has a name and a password.
+            let decoded =
+                String::from_utf8(BASE64_STANDARD_NO_PAD.decode(word).unwrap_or_default());
+            secrets.extend(decoded.unwrap_or_default().split(':').map(Value::from));
         }
     }
     secrets

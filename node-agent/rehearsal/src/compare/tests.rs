@@ -40,6 +40,7 @@ fn plan(origin: Origin) -> Plan {
         routes: [("1".into(), route)].into(),
         requests: vec![request],
         coverage: [(plugin(), coverage)].into(),
+        secrets: Vec::new(),
     }
 }
 
@@ -206,6 +207,22 @@ fn a_plugin_that_no_longer_runs_fails_although_it_needed_the_network() {
 }
 
 #[test]
+fn a_need_of_the_former_release_excuses_no_error() {
+    let former = with_call(answer(200), |call| call.need = Some(Need::Network));
+    let new = with_call(answer(500), |call| call.error = Some("boom".into()));
+    assert!(judge(former, new).starts_with("failure: 200 → 500"));
+}
+
+#[test]
+fn the_worst_round_counts() {
+    let former = [run([401, 401].map(answer))];
+    assert_eq!(
+        judge_runs(&former, &[run([403, 200].map(answer))]),
+        "failure: 401 → 200"
+    );
+}
+
+#[test]
 fn a_difference_behind_another_plugin_only_warns() {
     let behind_key_auth = |exchange| Exchange {
         bypass: Some(Box::new(Bypass {
@@ -239,7 +256,7 @@ fn chance_is_ignored_but_a_used_up_limit_is_no_chance() {
     let new = [run([429, 429].map(answer))];
     assert_eq!(
         judge_runs(&[run([200, 200, 429, 200].map(answer))], &new),
-        ""
+        "gap: the former release's answers vary"
     );
     assert_eq!(
         judge_runs(&[run([200, 200, 429, 429].map(answer))], &new),

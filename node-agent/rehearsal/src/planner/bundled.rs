@@ -32,12 +32,19 @@ const STATEFUL: &[&str] = &[
     "response-ratelimiting",
     "service-protection",
 ];
+/// They call the real upstream themselves. Without them, the request reaches the stub.
+const UPSTREAMS: &[&str] = &[
+    "aws-lambda",
+    "azure-functions",
+    "forward-proxy",
+    "kafka-upstream",
+];
 /// Parts of the names of plugins that demand credentials.
 const AUTH_WORDS: [&str; 6] = ["auth", "jwt", "acl", "oidc", "openid", "saml"];
 
 /// Whether the document leaves the plugin out, unless it is the upgraded one.
 pub fn is_left_out(plugin: &str) -> bool {
-    OBSERVING.contains(&plugin) || STATEFUL.contains(&plugin)
+    OBSERVING.contains(&plugin) || STATEFUL.contains(&plugin) || UPSTREAMS.contains(&plugin)
 }
 
 /// Guesses whether the plugin rejects requests without credentials. A wrong guess only changes

@@ -85,11 +85,14 @@ impl<'a> ScratchKong<'a> {
     /// Renders an isolated configuration for nginx that listens on the entrance.
     async fn render_with_entrance(&mut self) -> Result<String, Failure> {
         let nginx_conf = self.render_isolated().await?;
-        if nginx_conf.contains(&self.entrance.address()) {
+        // A module in the scratch directory completes the seal of a rehearsal.
+        let has_lua_path = matches!(self.entrance, Entrance::Ports(..))
+            || nginx_conf.contains(&*self.scratch.lua_path().to_string_lossy());
+        if has_lua_path && nginx_conf.contains(&self.entrance.address()) {
             return Ok(nginx_conf);
         }
 
-        // The node's template ignores that setting, so fall back to Kong's own template.
+        // The node's template ignores a setting, so fall back to Kong's own template.
         self.cli.template = None;
         self.render_isolated().await
     }

@@ -7,7 +7,7 @@
 //!                  └──► go_server.rs
 //! ```
 //!
-//! Each arrow is a Unix socket in the scratch directory. Every run gets a new Kong, so that no
+//! Each arrow is a Unix socket in the scratch directory. Each release gets its own Kong, so that no
 //! cache or counter passes from one release to the other.
 
 mod go_server;
@@ -16,10 +16,11 @@ mod observer;
 mod rounds;
 mod stub;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use futures_util::TryFutureExt as _;
+use futures_util::future::OptionFuture;
 use kctl_rehearsal::compare::{ROUNDS, compare};
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Need, Run};
@@ -47,6 +48,8 @@ pub struct Setup {
     pub conf: Vec<u8>,
     /// The declarative configuration.
     pub document: Value,
+    /// The plugins of its routes. Kong starts sooner without the other bundled ones.
+    pub plugins_in_use: BTreeSet<String>,
     pub go_plugins: Vec<GoPlugin>,
 }
 
@@ -94,7 +97,8 @@ pub struct Rehearser<'a> {
 impl Rehearser<'_> {
     /// Starts a Kong, and sends each request once.
     pub async fn run_once(&self, setup: &Setup, requests: &[Request]) -> Result<Run, StartError> {
-        self.run(setup, &Schedule::new(requests, 1)).await
+        self.run_and_stop(None, setup, &Schedule::new(requests, 1))
+            .await
     }
 
     /// Rehearses the upgrade of the plugins in `tasks`.
@@ -109,26 +113,29 @@ impl Rehearser<'_> {
         tasks: &BTreeMap<PluginName, RehearsalTask>,
     ) -> Result<Comparison, (Side, StartError)> {
         let usual = Schedule::new(&plan.requests, ROUNDS);
-        let run_former = |schedule| {
-            self.run(former, schedule)
-                .map_err(|error| (Side::Former, error))
+        let of_former = |error| (Side::Former, error);
+        let run_new = || {
+            self.run_and_stop(None, new, &usual)
+                .map_err(|error| (Side::New, error))
         };
-        let run_new = || self.run(new, &usual).map_err(|error| (Side::New, error));
 
-        let (former_run, new_run) = self.run_both(run_former(&usual), run_new()).await?;
+        // The former Kong stays for its second run. So if memory is short, it starts last.
+        let run_former = self.run(None, former, &usual).map_err(of_former);
+        let (new_run, former_run) = self.run_both(run_new(), run_former).await;
+        let (former_kong, former_run) = former_run?;
         let mut former_runs = vec![former_run];
-        let mut new_runs = vec![new_run];
+        let mut new_runs = vec![new_run?];
         let mut verdict = compare(plan, tasks, &former_runs, &new_runs);
 
-        let thorough = usual.repeating(&verdict.suspects);
-        if verdict.has_failures() {
-            let (former_run, new_run) = self.run_both(run_former(&thorough), run_new()).await?;
-            former_runs.push(former_run);
-            new_runs.push(new_run);
-        } else if !verdict.suspects.is_empty() {
-            former_runs.push(run_former(&thorough).await?);
-        }
-        if former_runs.len() > 1 {
+        if verdict.suspects.is_empty() && !verdict.has_failures() {
+            former_kong.stop().await;
+        } else {
+            let thorough = usual.repeating(&verdict.suspects);
+            let run_former = self.run_and_stop(Some(former_kong), former, &thorough);
+            let run_new = OptionFuture::from(verdict.has_failures().then(run_new));
+            let (former_run, new_run) = self.run_both(run_former, run_new).await;
+            former_runs.push(former_run.map_err(of_former)?);
+            new_runs.extend(new_run.transpose()?);
             verdict = compare(plan, tasks, &former_runs, &new_runs);
         }
         Ok(Comparison {
@@ -138,23 +145,41 @@ impl Rehearser<'_> {
     }
 
     /// Runs two Kongs at the same time, if there is memory for both.
-    async fn run_both<E>(
-        &self,
-        one: impl Future<Output = Result<Run, E>>,
-        other: impl Future<Output = Result<Run, E>>,
-    ) -> Result<(Run, Run), E> {
+    async fn run_both<A: Future, B: Future>(&self, first: A, second: B) -> (A::Output, B::Output) {
         if memory::available() / 2 > self.runner.required_memory {
-            let (one, other) = tokio::join!(one, other);
-            Ok((one?, other?))
+            tokio::join!(first, second)
         } else {
-            Ok((one.await?, other.await?))
+            (first.await, second.await)
         }
     }
 
-    async fn run(&self, setup: &Setup, schedule: &Schedule<'_>) -> Result<Run, StartError> {
+    /// Sends the requests to a Kong without a past. `used` is an earlier Kong of the same setup.
+    async fn run(
+        &self,
+        used: Option<RehearsalKong>,
+        setup: &Setup,
+        schedule: &Schedule<'_>,
+    ) -> Result<(RehearsalKong, Run), StartError> {
         // Boxed, because the futures of all callers would grow with it.
-        let mut kong = Box::pin(RehearsalKong::start(self, setup)).await?;
-        let run = Box::pin(schedule.send_to(&mut kong)).await;
+        Box::pin(async {
+            let renewed = OptionFuture::from(used.map(RehearsalKong::renew)).await;
+            let mut kong = match renewed.flatten() {
+                Some(kong) => kong,
+                None => RehearsalKong::start(self, setup).await?,
+            };
+            let run = schedule.send_to(&mut kong).await;
+            Ok((kong, run))
+        })
+        .await
+    }
+
+    async fn run_and_stop(
+        &self,
+        used: Option<RehearsalKong>,
+        setup: &Setup,
+        schedule: &Schedule<'_>,
+    ) -> Result<Run, StartError> {
+        let (kong, run) = self.run(used, setup, schedule).await?;
         kong.stop().await;
         Ok(run)
     }

@@ -9,6 +9,7 @@
 //! All begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
 //! They inherit only those that cannot disturb the running Kong, and add their own listeners.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
@@ -206,7 +207,12 @@ impl Settings {
 
     /// The configuration for a rehearsal, whose Kong has only a proxy. Lua searches
     /// `first_lua_path` first. `servers` replace the node's, and are named after their plugins.
-    pub fn for_rehearsal(&self, first_lua_path: &Path, servers: &[PluginServer]) -> ScratchConfig {
+    pub fn for_rehearsal(
+        &self,
+        first_lua_path: &Path,
+        plugins_in_use: &BTreeSet<String>,
+        servers: &[PluginServer],
+    ) -> ScratchConfig {
         let mut settings = self.for_start();
         settings.set("proxy_listen", Entrance::ProxySocket.address());
         settings.set("admin_listen", "off");
@@ -218,9 +224,14 @@ impl Settings {
         settings.replace_servers(servers);
 
         let unserved = self.find_unserved_plugins(servers);
-        let mut plugins = self.plugins.clone();
+        let mut plugins = BTreeSet::from_iter(self.plugins.clone());
+        if plugins.remove("bundled") {
+            plugins.extend(plugins_in_use.clone());
+            // Other plugins add metrics to it, even if it is not configured.
+            plugins.insert("prometheus".into());
+        }
         plugins.retain(|name| !unserved.contains(name));
-        settings.set("plugins", plugins.join(","));
+        settings.set("plugins", Vec::from_iter(plugins).join(","));
         settings
     }
 

@@ -35,6 +35,7 @@ pub fn build(plugin: &PluginName, probes: &[Probe]) -> Plan {
     Plan {
         routes: [(ROUTE_ID.into(), route)].into(),
         requests,
+        secrets: Vec::new(),
         coverage: [(plugin.clone(), coverage)].into(),
         ..Plan::default()
     }

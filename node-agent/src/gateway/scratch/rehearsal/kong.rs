@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use kctl_rehearsal::plan::Request;
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Run, UpstreamRequest};
+use rustix::process::Signal;
 
 use super::go_server::GoServer;
 use super::observer::{Instructions, Observer, REQUEST_LIMIT, Trace};
 use super::stub::Stub;
+use crate::gateway::process::{ProcessTree, signal};
 use crate::gateway::scratch::Scratch;
 use crate::gateway::scratch::seal::Seal;
 
@@ -24,6 +26,8 @@ pub const MAX_LOG_BYTES: usize = 64 << 10;
 const TRACE_LIMIT_AFTER_HANG: Duration = Duration::from_millis(500);
 /// Kong logs the loss of a plugin server a moment before that process is gone.
 const SERVER_EXIT_DELAY: Duration = Duration::from_millis(20);
+const WORKER_START_LIMIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Dropping it kills all its processes.
 pub struct RehearsalKong {
@@ -33,8 +37,11 @@ pub struct RehearsalKong {
     /// The servers that asked for the network before the first request.
     server_needs: Vec<Call>,
     error_log: File,
-    /// The pid of its only worker.
-    worker: i32,
+    /// The pid of its only worker; `None` if that has never answered.
+    worker: Option<i32>,
+    /// No request has hung or crashed.
+    pub is_fit: bool,
+    unserved_plugins: BTreeSet<String>,
     scratch: Scratch,
     seal: Option<Arc<Seal>>,
 }
@@ -44,8 +51,38 @@ impl RehearsalKong {
         self.scratch.stop().await;
     }
 
+    /// Gives Kong a new Lua state, a new worker and empty caches, in half the time of a start.
+    /// Returns `None` if that fails or is not enough.
+    pub async fn renew(mut self) -> Option<Self> {
+        if !self.is_fit || !self.servers.is_empty() {
+            return None;
+        }
+        let prefix = self.scratch.prefix();
+        signal(ProcessTree::of(&prefix)?.master.pid, Signal::HUP);
+
+        let old_worker = self.worker?;
+        let handover = async {
+            while ProcessTree::of(&prefix)?
+                .serving()
+                .any(|worker| worker.pid == old_worker)
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            self.observer
+                .control(&Instructions::default(), WORKER_START_LIMIT)
+                .await
+                .ok()
+        };
+        let trace = tokio::time::timeout(WORKER_START_LIMIT, handover)
+            .await
+            .ok()??;
+        self.worker = Some(trace.worker);
+        (trace.worker != old_worker).then_some(self)
+    }
+
     /// Updates what `run` knows about the time outside of requests.
     pub async fn record_background(&self, run: &mut Run) {
+        run.unserved_plugins.clone_from(&self.unserved_plugins);
         let instructions = Instructions::for_background();
         if let Ok(trace) = self.observer.control(&instructions, REQUEST_LIMIT).await {
             run.plugins = trace.plugins;
@@ -66,6 +103,7 @@ impl RehearsalKong {
         if self.servers.iter_mut().any(GoServer::has_exited) {
             answer = Answer::Crashed;
         }
+        self.is_fit = !matches!(answer, Answer::TimedOut | Answer::Crashed);
 
         // Add the needs that the observer could not see.
         let plugin = request.plugin.to_string();
@@ -111,7 +149,7 @@ impl RehearsalKong {
             _ => REQUEST_LIMIT,
         };
         match self.observer.control(&Instructions::default(), limit).await {
-            Ok(trace) if trace.worker == self.worker => (answer, Some(trace)),
+            Ok(trace) if self.worker.is_none_or(|pid| pid == trace.worker) => (answer, Some(trace)),
             Err(Answer::TimedOut) => (Answer::TimedOut, None),
             _ => (Answer::Crashed, None),
         }

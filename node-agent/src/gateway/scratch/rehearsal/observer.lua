@@ -15,8 +15,8 @@ local EACCES = 13
 local LANDLOCK_RESTRICT_SELF = 446
 -- A timer that has not ended after so many pauses of a millisecond probably never ends.
 local MAX_TIMER_PAUSES = 30
--- Kong runs no timer in the first tenth of a second, so the first one gets more.
-local MAX_FIRST_TIMER_PAUSES = 300
+-- Kong's timers wait for a tick of 0.1 s. With this delay, it leaves them to nginx, which does not.
+local SHORTEST_DELAY = 0.0001
 -- A plugin may set timers without end.
 local MAX_CALLS = 2000
 
@@ -33,13 +33,13 @@ local function count_refusals()
   return refusals:seek("end")
 end
 
-local timer_pauses = MAX_FIRST_TIMER_PAUSES
 local background = { calls = {}, due_timers = 0 }
 local request = { calls = {}, due_timers = 0, skip = {} }
 
 -- Calls ------------------------------------------------------------------------------------------
 
 local calls_by_thread = setmetatable({}, { __mode = "k" })
+local needs_by_error = {}
 
 local function current_thread()
   return coroutine.running() or "main"
@@ -65,6 +65,9 @@ local function finish_call(call, outer_call, succeeded, ...)
   if SETUP.ruleset and call.error:find("Permission denied", 1, true) then
     call.need = "files"
   end
+  -- A cache may repeat an empty result, and so the error.
+  call.need = call.need or needs_by_error[call.error]
+  needs_by_error[call.error] = call.need
   error((...), 0)
 end
 
@@ -120,24 +123,27 @@ local function observe_handlers(plugins)
   end
 end
 
--- Attributes a timer to the call that sets it.
+local is_observed = setmetatable({}, { __mode = "k" })
+
+-- Attributes a timer to the call that sets it. Returns the delay and the callback to use.
 local function observe_timer(delay, callback)
   local parent = calls_by_thread[current_thread()]
-  if not parent or type(callback) ~= "function" then
-    return callback
+  if not parent or type(callback) ~= "function" or is_observed[callback] then
+    return delay, callback
   end
   local record = parent.record
   local due = delay == 0 and 1 or 0
   record.due_timers = record.due_timers + due
-  return function(...)
+  local function observed(...)
     local call = { record = record, plugin = parent.plugin, phase = parent.phase, config = parent.config, is_timer = true }
-    timer_pauses = MAX_TIMER_PAUSES
     local succeeded, failure = pcall(run_call, call, callback, ...)
     record.due_timers = record.due_timers - due
     if not succeeded then
       error(failure, 0)
     end
   end
+  is_observed[observed] = true
+  return delay == 0 and SHORTEST_DELAY or delay, observed
 end
 
 -- `ngx.timer` and `kong.timer` both end in these two methods.
@@ -145,7 +151,8 @@ local function observe_timers(timers)
   for _, name in ipairs { "named_at", "named_every" } do
     local set_timer = timers[name]
     timers[name] = function(self, timer_name, delay, callback, ...)
-      return set_timer(self, timer_name, delay, observe_timer(delay, callback), ...)
+      delay, callback = observe_timer(delay, callback)
+      return set_timer(self, timer_name, delay, callback, ...)
     end
   end
 end
@@ -154,7 +161,8 @@ end
 local function observe_native_timers()
   local set_timer = ngx.timer.at
   ngx.timer.at = function(delay, callback, ...)
-    return set_timer(delay, observe_timer(delay, callback), ...)
+    delay, callback = observe_timer(delay, callback)
+    return set_timer(delay, callback, ...)
   end
 end
 
@@ -200,7 +208,7 @@ local function redirect_writes()
       return open(substitutes[path], mode)
     end
     -- The node's Kong has another prefix and working directory, where the file may exist.
-    if message:sub(1, 1) ~= "/" or message:find(ngx.config.prefix(), 1, true) then
+    if message:find("^[%w._-][%w./_-]*: No such file") or message:find(ngx.config.prefix(), 1, true) then
       record_need("files")
     end
     return nil, message, code
@@ -230,6 +238,8 @@ local function observe_database(db)
   for _, dao in pairs(db.daos) do
     dao.strategy = observe_strategy(dao.strategy)
   end
+  -- The tables of plugins that this Kong does not load.
+  setmetatable(db.daos, { __index = function() record_need("database") end })
 
   local connector = db.connector
   db.connector = setmetatable({}, { __index = function(_, key)
@@ -247,16 +257,28 @@ local function imitate_tcp()
     remote_port = "50000", realip_remote_port = "50000", server_addr = "127.0.0.1", server_port = "8000",
   }
   local tls = setmetatable({ scheme = "https", server_port = "8443" }, { __index = plain })
+  -- Kong's core would look for a real handshake.
+  local handshake = { https = "on", ssl_protocol = "TLSv1.3", ssl_cipher = "TLS_AES_256_GCM_SHA384", ssl_server_name = "localhost" }
+  local stub = "unix:" .. SETUP.upstream
+
   local variables = getmetatable(ngx.var)
   local read = variables.__index
   variables.__index = function(self, name)
-    return (request.is_https and tls or plain)[name] or read(self, name)
+    if request.is_https and handshake[name] and calls_by_thread[current_thread()] then
+      return handshake[name]
+    end
+    local value = (request.is_https and tls or plain)[name] or read(self, name)
+    return value == stub and "127.0.0.1:80" or value
   end
 end
 
 -- Sends every request to the stub, whichever upstream its service or a plugin has chosen.
 local function redirect_upstreams()
-  require("kong.runloop.balancer").execute = function(target)
+  local balancer = require "kong.runloop.balancer"
+  balancer.get_upstream_by_name = function(name)
+    return { name = name }
+  end
+  balancer.execute = function(target)
     target.port = target.port or 80
     request.address = request.address or string.format("%s://%s:%s", target.scheme, target.host, target.port)
     target.hostname = target.host
@@ -287,7 +309,7 @@ local function collect_texts(value, texts, seen)
 end
 
 local function describe_calls(record)
-  for _ = 1, timer_pauses do
+  for _ = 1, MAX_TIMER_PAUSES do
     if record.due_timers <= 0 then
       break
     end
@@ -347,6 +369,10 @@ local Kong = require "kong.init"
 local Observed = setmetatable({}, { __index = Kong })
 
 function Observed.init()
+  -- They would outlast a reload.
+  for _, dictionary in pairs(ngx.shared) do
+    dictionary:flush_all()
+  end
   observe_timers(_G.timerng)
   Kong.init()
   observe_handlers(kong.db.plugins:get_handlers())

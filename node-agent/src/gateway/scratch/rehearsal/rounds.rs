@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kctl_rehearsal::plan::Request;
-use kctl_rehearsal::run::{Answer, Bypass, Exchange, Run};
+use kctl_rehearsal::run::{Bypass, Exchange, Run};
 use tokio::time::Instant;
 
 use super::kong::RehearsalKong;
@@ -50,13 +50,12 @@ impl<'a> Schedule<'a> {
         let mut sender = Sender {
             kong,
             deadline: Instant::now() + RUN_LIMIT,
-            is_kong_fit: true,
         };
         if self.send_rounds(&mut sender, &mut run).await.is_some() {
             sender.deadline = Instant::now() + REPEATS_LIMIT;
             self.send_repeats(&mut sender, &mut run).await;
         }
-        if sender.is_kong_fit {
+        if kong.is_fit {
             // Timers may have run meanwhile.
             kong.record_background(&mut run).await;
         }
@@ -96,18 +95,15 @@ impl<'a> Schedule<'a> {
 struct Sender<'a> {
     kong: &'a mut RehearsalKong,
     deadline: Instant,
-    is_kong_fit: bool,
 }
 
 impl Sender<'_> {
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn send(&mut self, request: &Request, skip: &BTreeSet<String>) -> Option<Exchange> {
-        if !self.is_kong_fit || Instant::now() > self.deadline {
+        if !self.kong.is_fit || Instant::now() > self.deadline {
             return None;
         }
-        let exchange = self.kong.send(request, skip).await;
-        self.is_kong_fit = !matches!(exchange.answer, Answer::TimedOut | Answer::Crashed);
-        Some(exchange)
+        Some(self.kong.send(request, skip).await)
     }
 
     /// As long as another plugin answers the request, sends it again without that plugin.

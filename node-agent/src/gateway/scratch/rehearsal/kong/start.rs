@@ -1,5 +1,6 @@
 //! Starts the Kong of a rehearsal, with its stub and its plugin servers.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,8 +10,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 
-use super::RehearsalKong;
+use super::{RehearsalKong, WORKER_START_LIMIT};
 use crate::gateway::logs::load_errors::find_init_failure;
+use crate::gateway::process::plugin_servers::PluginServer;
 use crate::gateway::scratch::inheritance::ScratchConfig;
 use crate::gateway::scratch::kong::ScratchKong;
 use crate::gateway::scratch::listeners::{Entrance, PROXY_SOCKET};
@@ -74,6 +76,7 @@ impl Launch<'_> {
         let runner = &self.rehearser.runner;
         let settings = Settings::new(runner, &self.setup.conf)?;
         let config = self.write_files(&settings)?;
+        let unserved_plugins = settings.find_unserved_plugins(&self.server_settings());
         let mut kong = ScratchKong::new(runner, &self.scratch, config, Entrance::ProxySocket)?;
         let workers = kong.prepare(&settings).await?;
 
@@ -104,6 +107,8 @@ impl Launch<'_> {
                 .open(&kong.error_log())
                 .map_err(io_failure)?,
             worker,
+            is_fit: true,
+            unserved_plugins: BTreeSet::from_iter(unserved_plugins),
             scratch: self.scratch,
             seal: self.seal,
         })
@@ -113,21 +118,26 @@ impl Launch<'_> {
         self.scratch.directory.path().join(name)
     }
 
+    fn server_settings(&self) -> Vec<PluginServer> {
+        let version = self.rehearser.runner.dialect.version;
+        let go_plugins = self.setup.go_plugins.iter();
+        go_plugins
+            .map(|plugin| plugin.settings(&self.path(WORKERS_DIR), version))
+            .collect()
+    }
+
     /// Writes the observer and the declarative file, and returns the settings that load them.
     fn write_files(&self, settings: &Settings) -> Result<ScratchConfig, Failure> {
-        let workers_dir = self.path(WORKERS_DIR);
         let observer = ObserverSetup {
             ruleset: self.seal.as_deref().map(Seal::ruleset),
             refusals: &self.path(REFUSALS_FILE),
             upstream: &self.path(UPSTREAM_SOCKET),
-            temporary: &workers_dir,
+            temporary: &self.path(WORKERS_DIR),
         };
         self.scratch
             .write("kong.lua", observer.render().as_bytes())?;
 
-        let version = self.rehearser.runner.dialect.version;
-        let go_plugins = self.setup.go_plugins.iter();
-        let servers = Vec::from_iter(go_plugins.map(|go| go.settings(&workers_dir, version)));
+        let servers = self.server_settings();
         let mut document = self.setup.document.clone();
         let unserved = settings.find_unserved_plugins(&servers);
         if let Some(Value::Array(entities)) = document.get_mut("plugins") {
@@ -137,7 +147,11 @@ impl Launch<'_> {
             .scratch
             .write("kong.json", document.to_string().as_bytes())?;
 
-        let mut config = settings.for_rehearsal(&self.path("?.lua"), &servers);
+        let mut config = settings.for_rehearsal(
+            &self.scratch.lua_path(),
+            &self.setup.plugins_in_use,
+            &servers,
+        );
         config.set("declarative_config", file.to_string_lossy());
         config.set("log_level", self.rehearser.log_level);
         Ok(config)
@@ -148,10 +162,9 @@ impl Launch<'_> {
         &self,
         observer: &Observer,
         kong: &ScratchKong<'_>,
-    ) -> Result<i32, Failure> {
-        let limit = self.rehearser.runner.timeout;
+    ) -> Result<Option<i32>, Failure> {
         let trace = observer
-            .control(&Instructions::for_background(), limit)
+            .control(&Instructions::for_background(), WORKER_START_LIMIT)
             .await;
 
         // A plugin's error is part of the run. After an error of Kong's own, no request counts.
@@ -161,16 +174,17 @@ impl Launch<'_> {
         {
             return Err(failure);
         }
+        let was_refused = self
+            .seal
+            .as_ref()
+            .is_some_and(|seal| seal.count_refusals() > 0);
         match trace {
-            Ok(trace) => Ok(trace.worker),
-            Err(Answer::TimedOut) => Err(Failure::new(
-                Code::KONG_HANGS,
-                format!("the scratch Kong did not answer within {limit:?}"),
-            )),
+            Ok(trace) => Ok(Some(trace.worker)),
+            // A plugin hangs or crashes the worker. The first request will show that.
+            Err(Answer::TimedOut) if !was_refused => Ok(None),
             Err(_) => Err(Failure::new(
                 Code::PREFLIGHT_FAILED,
-                "the scratch Kong exited, or its nginx template ignores proxy_listen or \
-                 lua_package_path",
+                "the scratch Kong does not answer",
             )),
         }
     }

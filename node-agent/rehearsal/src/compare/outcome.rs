@@ -110,17 +110,27 @@ impl Upgrade<'_> {
             _ => Severity::Warning,
         };
 
-        let text = match find_error(pair.new, self.plugin) {
-            Some(call) => {
-                let error = secrets::describe_error(self.plan, call);
-                format!("{former} → {new}, {error}")
-            }
+        let text = match self.describe_cause(pair.new) {
+            Some(cause) => format!("{former} → {new}, {cause}"),
             None if former.end != new.end => format!("{former} → {new}"),
             None if former.has_thrown => format!("{new}, and no uncaught error any more"),
             None if new.has_passed => format!("{new}, but it now reaches the upstream"),
             None => format!("{new}, but it no longer reaches the upstream"),
         };
         Change::new(severity, kind, text)
+    }
+
+    fn describe_cause(&self, exchange: &Exchange) -> Option<String> {
+        // After a panic in Go, Kong's own error only says that the connection broke.
+        if exchange.answer == Answer::Crashed
+            && let Some(panic) = exchange
+                .log
+                .lines()
+                .find(|line| line.starts_with("panic: "))
+        {
+            return Some(secrets::scrub(self.plan, panic));
+        }
+        find_error(exchange, self.plugin).map(|call| secrets::describe_error(self.plan, call))
     }
 }
 

@@ -15,7 +15,7 @@ const MAX_TEXT_CHARS: usize = 240;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Change {
     severity: Severity,
-    kind: DifferenceKind,
+    pub kind: DifferenceKind,
     text: String,
 }
 

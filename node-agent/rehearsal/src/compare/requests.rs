@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::rehearsal::Severity;
+use kctl_shared::rehearsal::{DifferenceKind, Severity};
 
 use super::needs::Excuses;
 use super::outcome::Outcome;
@@ -63,6 +63,12 @@ impl Upgrade<'_> {
         let judgement = self.judge(request, &rounds, excuses);
         for change in judgement.iter().flatten() {
             findings.add_for_request(index, &place, &name, change.clone().at_most(worst));
+        }
+
+        if judgement.is_err()
+            && let Some(change) = self.find_excused_opening(request, &rounds)
+        {
+            findings.add_for_request(index, &place, &name, change.at_most(Severity::Warning));
         }
 
         rounds.retain(|pair| {
@@ -151,6 +157,13 @@ impl Upgrade<'_> {
         } else {
             Ok(Some(self.classify(request, pair)))
         }
+    }
+
+    /// A release that lets requests in while its peer is down gets no verdict, but users should know.
+    fn find_excused_opening(&self, request: &Request, rounds: &[Pair<'_>]) -> Option<Change> {
+        let pair = *rounds.first()?;
+        let change = self.classify(request, pair);
+        (change.kind == DifferenceKind::Opened && self.find_need(pair).is_some()).then_some(change)
     }
 
     fn find_need(&self, pair: Pair<'_>) -> Option<String> {

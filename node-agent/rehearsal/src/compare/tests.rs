@@ -214,6 +214,12 @@ fn a_need_of_the_former_release_excuses_no_error() {
 }
 
 #[test]
+fn a_release_that_opens_without_its_peer_warns() {
+    let new = with_call(answer(200), |call| call.need = Some(Need::Network));
+    assert!(judge(answer(401), new).starts_with("warning: 401 → 200; gap: "));
+}
+
+#[test]
 fn the_worst_round_counts() {
     let former = [run([401, 401].map(answer))];
     assert_eq!(
@@ -326,7 +332,8 @@ proptest! {
     ) {
         let new = with_call(new, |call| call.need = Some(Need::Network));
         let report = report(generated(), IntendedEffects::default(), &[run([former])], &[run([new])]);
-        prop_assert!(summarize(&report).starts_with("gap: guard needs the network"));
+        prop_assert!(summarize(&report).contains("gap: guard needs the network"));
+        prop_assert_eq!(report.failures().count(), 0);
         prop_assert_eq!(report.rehearsed, 0);
     }
 }

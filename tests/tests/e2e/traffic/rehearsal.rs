@@ -196,6 +196,6 @@ fn a_release_in_go_that_panics_reaches_no_node() {
     let probe = ["--probe", "GET /r", "--probe-header", "x-key: secret"];
     cluster
         .kctl(&[install, probe].concat())
-        .fails_with("route r, probe GET /r: 200 → a crash");
+        .fails_with("route r, probe GET /r: 200 → a crash, panic: the plugin fails");
     assert_eq!(reload_counts(&cluster), reloads);
 }

@@ -117,6 +117,10 @@ impl RehearsalKong {
             });
         } else if self.seal.is_some() {
             trace.calls.extend(find_denied_files(&log, &plugin));
+            if let Answer::Response { message, .. } = &answer {
+                let body = String::from_utf8_lossy(&message.body);
+                trace.calls.extend(find_denied_files(&body, &plugin));
+            }
         }
 
         Exchange {
@@ -173,7 +177,7 @@ impl RehearsalKong {
     }
 }
 
-/// Landlock does not tell what it refuses, so this looks for the system's message in the log.
+/// Landlock does not tell what it refuses, so this looks for the system's message in a log or body.
 fn find_denied_files(log: &str, plugin: &str) -> Vec<Call> {
     let log = log.to_lowercase();
     let denials = log.lines().filter(|line| {

@@ -208,7 +208,9 @@ local function redirect_writes()
       return open(substitutes[path], mode)
     end
     -- The node's Kong has another prefix and working directory, where the file may exist.
-    if message:find("^[%w._-][%w./_-]*: No such file") or message:find(ngx.config.prefix(), 1, true) then
+    -- Template engines also try to open the text of a template.
+    local name = message:match("^([%w./_-]+): No such file")
+    if name and (name:sub(1, 1) ~= "/" or name:find(ngx.config.prefix(), 1, true)) then
       record_need("files")
     end
     return nil, message, code

@@ -87,11 +87,7 @@ fn configure_generator() -> tonic_prost_build::Builder {
             "#[serde(default, skip_serializing_if = \"String::is_empty\")]",
         );
     }
-    for field in [
-        ".kctl.v1.Condition.facts",
-        ".kctl.v1.NodePluginView.facts",
-        ".kctl.v1.OperationView.rehearsal",
-    ] {
+    for field in [".kctl.v1.Condition.facts", ".kctl.v1.NodePluginView.facts"] {
         config = config.field_attribute(
             field,
             "#[serde(default, skip_serializing_if = \"Option::is_none\")]",

@@ -48,8 +48,8 @@ pub struct Setup {
     pub conf: Vec<u8>,
     /// The declarative configuration.
     pub document: Value,
-    /// The plugins of its routes. Kong starts sooner without the other bundled ones.
-    pub plugins_in_use: BTreeSet<String>,
+    /// The plugins of its routes. If set, Kong loads no other bundled ones, and so starts sooner.
+    pub plugins_in_use: Option<BTreeSet<String>>,
     pub go_plugins: Vec<GoPlugin>,
 }
 

@@ -210,7 +210,7 @@ impl Settings {
     pub fn for_rehearsal(
         &self,
         first_lua_path: &Path,
-        plugins_in_use: &BTreeSet<String>,
+        plugins_in_use: Option<&BTreeSet<String>>,
         servers: &[PluginServer],
     ) -> ScratchConfig {
         let mut settings = self.for_start();
@@ -225,7 +225,9 @@ impl Settings {
 
         let unserved = self.find_unserved_plugins(servers);
         let mut plugins = BTreeSet::from_iter(self.plugins.clone());
-        if plugins.remove("bundled") {
+        if let Some(plugins_in_use) = plugins_in_use
+            && plugins.remove("bundled")
+        {
             plugins.extend(plugins_in_use.clone());
             // Other plugins add metrics to it, even if it is not configured.
             plugins.insert("prometheus".into());

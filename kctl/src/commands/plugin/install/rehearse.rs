@@ -249,7 +249,10 @@ fn describe_errors(views: &[OperationView]) -> Vec<String> {
     let mut lines: Vec<_> = list_causes(views)
         .map(|(code, message)| match code {
             // The message would repeat the first finding.
-            Code::REHEARSAL_FAILED => format!("✖ {code} {}", advise_on_failures(views)),
+            Code::REHEARSAL_FAILED => format!(
+                "✖ {code} the lines with ✖ would stop the upgrade. {}",
+                advise_on_failures(views)
+            ),
             _ => format!("✖ {code} {message}; for help: kctl explain {code}"),
         })
         .collect();

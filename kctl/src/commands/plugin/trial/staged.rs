@@ -67,7 +67,7 @@ impl<'a> Staged<'a> {
         Ok(Setup {
             conf: render_conf(&settings).into_bytes(),
             document: plan::build_document(self.plugin(), config, self.schema.as_ref()),
-            plugins_in_use: [self.plugin().to_string()].into(),
+            plugins_in_use: None,
             go_plugins,
         })
     }

@@ -115,7 +115,7 @@ impl Page {
             let symbol = match difference.severity {
                 Severity::Failure => '✖',
                 Severity::Warning => '▲',
-                Severity::Note => '·',
+                Severity::Note => '~',
             };
             self.add_line(&format!("  {symbol} {difference}"));
         }

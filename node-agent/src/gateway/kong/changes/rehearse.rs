@@ -187,7 +187,7 @@ impl Kong {
             conf,
             document: self.fit_document(plan, plugins),
             go_plugins: go_plugins.collect(),
-            plugins_in_use,
+            plugins_in_use: Some(plugins_in_use),
         })
     }
 

@@ -27,6 +27,7 @@ const TRACE_LIMIT_AFTER_HANG: Duration = Duration::from_millis(500);
 /// Kong logs the loss of a plugin server a moment before that process is gone.
 const SERVER_EXIT_DELAY: Duration = Duration::from_millis(20);
 const WORKER_START_LIMIT: Duration = Duration::from_secs(10);
+const RELOAD_MARK: &str = "reloaded";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Dropping it kills all its processes.
@@ -57,6 +58,7 @@ impl RehearsalKong {
         if !self.is_fit || !self.servers.is_empty() {
             return None;
         }
+        self.scratch.write(RELOAD_MARK, b"").ok()?;
         let prefix = self.scratch.prefix();
         signal(ProcessTree::of(&prefix)?.master.pid, Signal::HUP);
 

@@ -20,8 +20,9 @@ local SHORTEST_DELAY = 0.0001
 -- A plugin may set timers without end.
 local MAX_CALLS = 2000
 
--- Kong's command line writes to /tmp, so the limit on files can begin only here.
-if SETUP.ruleset then
+-- Kong's command line writes to /tmp, so the limit on files can begin only here. It outlasts a
+-- reload. A second one would keep the master from signalling its old worker.
+if SETUP.ruleset and not io.open(SETUP.reload_mark) then
   local ffi = require "ffi"
   ffi.cdef 'long kctl_syscall(long number, long ruleset, long flags) asm("syscall");'
   assert(ffi.C.kctl_syscall(LANDLOCK_RESTRICT_SELF, SETUP.ruleset, 0) == 0, "cannot limit the access to files")

@@ -23,6 +23,8 @@ pub const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 pub struct ObserverSetup<'a> {
     /// The descriptor of the seal's limit on files.
     pub ruleset: Option<RawFd>,
+    /// A file that exists once the agent reloads this Kong.
+    pub reload_mark: &'a Path,
     pub refusals: &'a Path,
     pub upstream: &'a Path,
     /// A directory in which Kong's workers may write.
@@ -35,9 +37,11 @@ impl ObserverSetup<'_> {
         let quote =
             |path: &Path| format!("'{}'", path.as_os_str().as_encoded_bytes().escape_ascii());
         format!(
-            "local SETUP = {{ ruleset = {}, refusals = {}, upstream = {}, temporary = {} }} {SOURCE}",
+            "local SETUP = {{ ruleset = {}, reload_mark = {}, refusals = {}, upstream = {}, \
+             temporary = {} }} {SOURCE}",
             self.ruleset
                 .map_or("nil".into(), |ruleset| ruleset.to_string()),
+            quote(self.reload_mark),
             quote(self.refusals),
             quote(self.upstream),
             quote(self.temporary),

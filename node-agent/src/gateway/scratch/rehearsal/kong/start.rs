@@ -10,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 
-use super::{RehearsalKong, WORKER_START_LIMIT};
+use super::{RELOAD_MARK, RehearsalKong, WORKER_START_LIMIT};
 use crate::gateway::logs::load_errors::find_init_failure;
 use crate::gateway::process::plugin_servers::PluginServer;
 use crate::gateway::scratch::inheritance::ScratchConfig;
@@ -130,6 +130,7 @@ impl Launch<'_> {
     fn write_files(&self, settings: &Settings) -> Result<ScratchConfig, Failure> {
         let observer = ObserverSetup {
             ruleset: self.seal.as_deref().map(Seal::ruleset),
+            reload_mark: &self.path(RELOAD_MARK),
             refusals: &self.path(REFUSALS_FILE),
             upstream: &self.path(UPSTREAM_SOCKET),
             temporary: &self.path(WORKERS_DIR),
@@ -149,7 +150,7 @@ impl Launch<'_> {
 
         let mut config = settings.for_rehearsal(
             &self.scratch.lua_path(),
-            &self.setup.plugins_in_use,
+            self.setup.plugins_in_use.as_ref(),
             &servers,
         );
         config.set("declarative_config", file.to_string_lossy());

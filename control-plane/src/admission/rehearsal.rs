@@ -107,7 +107,7 @@ pub(super) fn reduce_to_rehearsal(
     Ok(())
 }
 
-/// Moves the dry runs of a batch to one node, if there is one that can rehearse them all.
+/// Moves the dry runs of a batch to one node, if any node can rehearse them all.
 pub(crate) fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
     let dry_runs: Vec<_> = decisions
         .iter_mut()

@@ -6,7 +6,7 @@
 //! 2. If it has another *outcome*, such as another status, that is the difference (`outcome.rs`).
 //! 3. Otherwise its *details* are compared: headers, bodies and the upstream (`details.rs`).
 //!
-//! Whatever the former release itself does not repeat is ignored (`noise.rs`). One run of it cannot
+//! The comparison ignores results that vary in the former release (`noise.rs`). One run cannot
 //! show all of that, so the caller adds runs if there are [`Verdict::suspects`].
 
 mod details;

@@ -1,8 +1,8 @@
 //! Chooses the node that rehearses an upgrade, and keeps the preflight step open for its report.
 //!
 //! If that node drops out, another one takes over. If none can, the upgrade goes on, and its report
-//! says why it was not rehearsed. A report with a failure stops the upgrade, whatever becomes of
-//! the node that sent it.
+//! says why it was not rehearsed. A report with a failure stops the upgrade, even if its node
+//! drops out afterwards.
 
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
@@ -110,10 +110,10 @@ pub fn choose_node<'a>(
 ) -> Result<&'a NodeId, Obstacle> {
     let assess = |node: &NodeId| {
         let is_available = fleet.is_kong_running(node, now) && !state.is_held(node);
-        let status = fleet
-            .status(node)
-            .filter(|_| is_available)
-            .ok_or(Obstacle::Unavailable)?;
+        if !is_available {
+            return Err(Obstacle::Unavailable);
+        }
+        let status = fleet.status(node).ok_or(Obstacle::Unavailable)?;
         if !runs_former_release(operation, status) {
             return Err(Obstacle::OtherRelease);
         }
@@ -275,7 +275,7 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
     WaveGate::Closed(command)
 }
 
-/// The operation's rehearsal, if `step` is the one that includes it.
+/// The operation's rehearsal, if `step` is the preflight.
 fn rehearsal_in<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<&'a Rehearsal> {
     let rehearsal = round.operation.rehearsal.as_ref()?;
     (step.kind == StepKind::Preflight).then_some(rehearsal)

@@ -268,7 +268,7 @@ fn is_signed_by(release: &Release, key: &str, signatures: Vec<&str>) -> bool {
     signature::check(&keys, signatures, &release.plugin, &release.digest).is_ok()
 }
 
-/// Drops the release of a dry run, unless somebody else needs it.
+/// Drops the release of a dry run, unless it is in use elsewhere.
 pub(super) fn drop_if_replaceable(state: &mut ClusterState, digest: &Digest) {
     if state
         .releases

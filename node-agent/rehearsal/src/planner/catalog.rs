@@ -196,6 +196,9 @@ impl Catalog {
 }
 
 fn vault_name(value: &Value) -> Option<&str> {
-    let reference = value.as_str().filter(|_| is_vault_reference(value))?;
+    if !is_vault_reference(value) {
+        return None;
+    }
+    let reference = value.as_str()?;
     reference.strip_prefix(VAULT_SCHEME)?.split('/').next()
 }

@@ -70,8 +70,8 @@ impl Contents {
         Ok(document)
     }
 
-    /// Reads the consumers with their ACLs. It adds those that configurations name as `anonymous`,
-    /// and forgets those that do not exist.
+    /// Reads the consumers with their ACLs. It adds the `anonymous` consumers of configurations,
+    /// and drops unknown ids.
     async fn read_consumers(
         &mut self,
         lookup: &Lookup<'_>,

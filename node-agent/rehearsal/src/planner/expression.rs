@@ -7,17 +7,17 @@ use super::pattern::Pattern;
 
 /// Bounds the recursion.
 const MAX_DEPTH: usize = 32;
-/// An operator comes before those that are its prefixes.
+/// A longer operator comes before its prefixes.
 const OPERATORS: [&str; 12] = [
     "==", "!=", "^=", "=^", "~", ">=", "<=", ">", "<", "contains", "not in", "in",
 ];
 
 pub fn parse(text: &str) -> Condition {
     let mut parser = Parser { rest: text };
-    let condition = parser.read_chain(0);
-    condition
-        .filter(|_| parser.rest.trim().is_empty())
-        .unwrap_or(Condition::Unknown)
+    match parser.read_chain(0) {
+        Some(condition) if parser.rest.trim().is_empty() => condition,
+        _ => Condition::Unknown,
+    }
 }
 
 struct Parser<'a> {

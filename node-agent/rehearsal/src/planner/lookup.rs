@@ -57,7 +57,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Finds the routes within `place` on which Kong uses `config`: one for each set of other
-    /// plugins, the best first. If there is none, it tells why.
+    /// plugins, the best first. Without a route, it returns the reason.
     pub async fn find_routes(
         &self,
         config: &Config,

@@ -94,11 +94,10 @@ impl Store {
 
 fn choose_id(entity: &Entity, position: usize) -> String {
     // Ids derive from names, and the name of a vault is only its type.
-    let predicted = entity
-        .id
-        .clone()
-        .filter(|_| entity.kind != Kind::Vaults.table());
-    predicted.unwrap_or_else(|| named_id("positions", &position.to_string()))
+    match &entity.id {
+        Some(id) if entity.kind != Kind::Vaults.table() => id.clone(),
+        _ => named_id("positions", &position.to_string()),
+    }
 }
 
 /// Before format 3.0, any unusual character made a path a regular expression.

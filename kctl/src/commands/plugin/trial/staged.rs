@@ -18,7 +18,7 @@ use crate::commands::plugin::machine_kong::render_conf;
 use crate::fail::Outcome;
 use crate::lint::{self, Schema};
 
-/// The tried plugin, and those that it depends on, in a temporary Lua tree.
+/// The tried plugin and its dependencies, in a temporary Lua tree.
 pub struct Staged<'a> {
     /// The tried plugin.
     pub loaded: &'a LoadedPackage,

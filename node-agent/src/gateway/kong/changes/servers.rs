@@ -40,13 +40,21 @@ impl Kong {
         if wanted.go_releases().next().is_none() {
             return Vec::new();
         }
-        let tree = ProcessTree::of(self.prefix());
+        self.choose_servers_for(wanted, ProcessTree::of(self.prefix()).as_ref())
+    }
+
+    /// As [`Self::choose_servers`], for the workers of `tree`.
+    fn choose_servers_for(
+        &self,
+        wanted: &WantedPlugins,
+        tree: Option<&ProcessTree>,
+    ) -> Vec<Server> {
         let homes = [self.configured_homes(), Server::homes(&self.config.lua_dir)].concat();
         wanted
             .go_releases()
             .map(|(plugin, release)| {
                 let default = Server::new(&self.config.lua_dir, plugin, release.digest);
-                choose_server(default, &homes, tree.as_ref())
+                choose_server(default, &homes, tree)
             })
             .collect()
     }

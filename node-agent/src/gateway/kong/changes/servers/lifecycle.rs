@@ -90,12 +90,15 @@ impl Kong {
 
     /// The servers of the workers that take new connections; `None` if they are unknown, as during
     /// a reload.
+    ///
+    /// It must not read the processes again. `kctl doctor` may have reloaded Kong since `tree` was
+    /// read, and the server of its workers would then seem to have no clients.
     fn serving_servers(&self, tree: &ProcessTree) -> Option<Vec<Server>> {
         if !tree.is_settled() {
             return None;
         }
         if let Some(proof) = self.state_file.snapshot().proof_of(tree) {
-            return Some(self.choose_servers(&proof.wanted));
+            return Some(self.choose_servers_for(&proof.wanted, Some(tree)));
         }
         let prepared = self.read_prepared().ok()?;
         check_workers_loaded(&prepared, tree).ok()?;
@@ -156,4 +159,82 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
         tracing::debug!(%failure, "cannot record the workers of a plugin server");
     }
     clients
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::path::Path;
+
+    use kctl_shared::digest::Digest;
+    use kctl_shared::spec::{ReleaseRef, Runtime};
+
+    use super::*;
+    use crate::gateway::kong::{Apply, KongConfig, Limits};
+    use crate::gateway::process::{ProcessId, Worker};
+    use crate::gateway::{Credentials, Preflight, WantedPlugins};
+    use crate::rights::Rights;
+
+    fn create_adapter(directory: &Path) -> Kong {
+        let config = KongConfig {
+            bin: directory.join("kong"),
+            conf: directory.join("kong.conf"),
+            prefix: directory.join("prefix"),
+            nginx_conf: None,
+            state_dir: directory.to_owned(),
+            lua_dir: directory.to_owned(),
+            former_lua_dir: None,
+            starts_kong: false,
+            preflight: Preflight::Parse,
+            apply: Apply::Reload,
+            credentials: Credentials::default(),
+            server_env: BTreeMap::new(),
+        };
+        Kong::without_cleanup(config, Limits::default())
+    }
+
+    fn build_tree(worker: ProcessId) -> ProcessTree {
+        ProcessTree {
+            master: ProcessId { pid: 1, started: 0 },
+            rights: Rights::own(),
+            stopped: false,
+            workers: vec![Worker {
+                id: worker,
+                draining: false,
+            }],
+            starting: 0,
+        }
+    }
+
+    #[test]
+    fn workers_keep_their_server_if_kongs_processes_have_changed_since_they_were_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let kong = create_adapter(directory.path());
+        let plugin = "my-auth".parse().unwrap();
+        let release = ReleaseRef {
+            runtime: Runtime::Go,
+            ..ReleaseRef::new("1.0.0", Digest::of(b""))
+        };
+        let mut wanted = WantedPlugins::default();
+        wanted.change(&plugin, Some(&release));
+
+        // The release has two servers, each with one worker. None of these processes runs.
+        let first = Server::new(directory.path(), &plugin, release.digest);
+        let servers = [2, 3].map(|pid| {
+            let worker = ProcessId { pid, started: 0 };
+            let server = first.successor();
+            server
+                .set_up(None, &BTreeMap::new(), kong.prefix())
+                .unwrap();
+            server
+                .record_clients(&Clients::Only([worker].into()))
+                .unwrap();
+            (server, build_tree(worker))
+        });
+
+        for (server, tree) in servers {
+            kong.state_file.record_proof(&tree, &wanted).unwrap();
+            assert_eq!(kong.serving_servers(&tree), Some(vec![server]));
+        }
+    }
 }

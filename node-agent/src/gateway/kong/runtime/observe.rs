@@ -137,6 +137,13 @@ impl Kong {
         }
 
         self.add_warnings(&mut observation);
+
+        // The APIs may have waited for a starting Kong. Its version is remembered by its workers,
+        // so look for them again.
+        let tree = match tree {
+            Some(tree) if !tree.is_settled() => ProcessTree::of(self.prefix()).or(Some(tree)),
+            tree => tree,
+        };
         self.observe_upgrade(
             tree.as_ref(),
             installed_version,

@@ -50,6 +50,13 @@ struct SeenProcess {
     version: Option<KongVersion>,
 }
 
+impl SeenProcess {
+    /// A worker need not be the oldest one any more: an older one may have taken longer to start.
+    fn is_in_service(self, tree: &ProcessTree) -> bool {
+        self.id == tree.master || tree.serving().any(|worker| worker == self.id)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct UpgradeWatch {
     last_seen: Option<SeenProcess>,
@@ -188,8 +195,8 @@ impl Kong {
             .min_by_key(|worker| worker.started)
             .unwrap_or(tree.master);
         let reported_version = KongVersion::parse(&observation.facts.version).ok();
-        let running = reported_version
-            .or_else(|| self.infer_running_version(state.last_seen, worker, tree.master, on_disk));
+        let running =
+            reported_version.or_else(|| self.infer_running_version(state.last_seen, tree, on_disk));
         state.last_seen = Some(SeenProcess {
             id: worker,
             version: running,
@@ -215,17 +222,17 @@ impl Kong {
     fn infer_running_version(
         &self,
         last_seen: Option<SeenProcess>,
-        oldest_worker: ProcessId,
-        master: ProcessId,
+        tree: &ProcessTree,
         on_disk: KongVersion,
     ) -> Option<KongVersion> {
         // The same processes still run the same version.
         if let Some(seen) = last_seen
-            && (seen.id == oldest_worker || seen.id == master)
+            && seen.is_in_service(tree)
         {
             return seen.version;
         }
-        let started_after_installation = process::ticks_of(self.installed_at()) <= master.started;
+        let started_after_installation =
+            process::ticks_of(self.installed_at()) <= tree.master.started;
         started_after_installation.then_some(on_disk)
     }
 
@@ -359,5 +366,40 @@ impl Kong {
         let checked = runner.test_conf(&conf.text).await?;
         // A warning means that a part of the test was skipped, which must not count as a success.
         checked.into_warning().map_or(Ok(()), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::process::Worker;
+    use crate::rights::Rights;
+
+    #[test]
+    fn a_seen_worker_tells_the_version_until_it_drains() {
+        let [master, older, younger] = [1, 2, 3].map(|pid| ProcessId {
+            pid,
+            started: pid.unsigned_abs().into(),
+        });
+        let workers = [older, younger].map(|id| Worker {
+            id,
+            draining: false,
+        });
+        let mut tree = ProcessTree {
+            master,
+            rights: Rights::own(),
+            stopped: false,
+            workers: workers.into(),
+            starting: 0,
+        };
+        // The younger worker was the first to finish its start.
+        let seen = SeenProcess {
+            id: younger,
+            version: None,
+        };
+        assert!(seen.is_in_service(&tree));
+
+        tree.workers[1].draining = true;
+        assert!(!seen.is_in_service(&tree));
     }
 }

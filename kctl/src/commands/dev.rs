@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use kctl_sandbox::dev::postgres::Database;
-use kctl_sandbox::dev::{Plan, Request, health, supervise};
+use kctl_sandbox::dev::{Plan, Request, health, ports, supervise};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
@@ -62,6 +62,9 @@ async fn make_plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
 async fn run_supervisor(dir: &Path) -> Outcome {
     let plan = Plan::load(dir)?;
     std::fs::write(dir.join("dev.pid"), std::process::id().to_string())?;
+    // `kctl dev --detach` has reserved the ports, but ends once the cluster is up.
+    tokio::spawn(ports::take_over(plan.ports()));
+
     let shutdown = CancellationToken::new();
     let token = shutdown.clone();
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;

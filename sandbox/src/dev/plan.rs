@@ -255,6 +255,22 @@ impl Plan {
         Ok(plan)
     }
 
+    /// The ports of all members and nodes.
+    pub fn ports(&self) -> Vec<u16> {
+        let of_members = self
+            .members
+            .iter()
+            .flat_map(|member| [&member.grpc, &member.http, &member.raft]);
+        let of_nodes = self
+            .nodes
+            .iter()
+            .flat_map(|node| [&node.admin, &node.proxy, &node.status]);
+        of_members
+            .chain(of_nodes)
+            .filter_map(|url| port_of(url).parse().ok())
+            .collect()
+    }
+
     /// Deletes everything that the cluster left in its directory, and the directory unless it had
     /// something before.
     ///

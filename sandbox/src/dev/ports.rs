@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -16,6 +17,7 @@ use rand::RngExt as _;
 /// connection could take the port of a server while it restarts.
 const RANGE: Range<u16> = 10_000..32_768;
 const MAX_ATTEMPTS: usize = 10_000;
+const TAKEOVER_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One abstract Unix socket for each reserved port. It acts as a lock between processes, which the
 /// kernel releases when this process ends.
@@ -34,12 +36,9 @@ pub fn reserve(count: usize) -> Result<Vec<u16>, Fault> {
             break;
         }
         let port = rand::rng().random_range(RANGE);
-        match lock_port(port) {
+        match lock_free_port(port) {
             Ok(lock) => {
-                PORT_LOCKS
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .push(lock);
+                keep_until_exit(lock);
                 ports.push(port);
             }
             Err(error) => last_error = error,
@@ -55,10 +54,53 @@ pub fn reserve(count: usize) -> Result<Vec<u16>, Fault> {
     }
 }
 
+/// Reserves `ports` as soon as the process that has reserved them ends.
+pub async fn take_over(ports: Vec<u16>) {
+    for port in ports {
+        let lock = loop {
+            match lock_port(port) {
+                Ok(lock) => break lock,
+                Err(_) => tokio::time::sleep(TAKEOVER_INTERVAL).await,
+            }
+        };
+        keep_until_exit(lock);
+    }
+}
+
 /// Takes the lock of `port`, and checks that no other program listens on it.
-fn lock_port(port: u16) -> io::Result<UnixListener> {
-    let address = SocketAddr::from_abstract_name(format!("kctl-port-{port}"))?;
-    let lock = UnixListener::bind_addr(&address)?;
+fn lock_free_port(port: u16) -> io::Result<UnixListener> {
+    let lock = lock_port(port)?;
     TcpListener::bind(("127.0.0.1", port))?;
     Ok(lock)
+}
+
+fn lock_port(port: u16) -> io::Result<UnixListener> {
+    let address = SocketAddr::from_abstract_name(format!("kctl-port-{port}"))?;
+    UnixListener::bind_addr(&address)
+}
+
+fn keep_until_exit(lock: UnixListener) {
+    PORT_LOCKS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .push(lock);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_in_use_is_taken_over_after_its_lock_is_released() {
+        let server = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let port = server.local_addr().unwrap().port();
+        let former_lock = lock_port(port).unwrap();
+
+        tokio::join!(biased; take_over(vec![port]), async { drop(former_lock) });
+
+        assert_eq!(
+            lock_port(port).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
+    }
 }

@@ -222,7 +222,8 @@ impl Title {
         Some(Self { start, capacity })
     }
 
-    /// Writes the title and clears the rest of the area. Longer titles are cut.
+    /// Writes the title and then clears the rest of the area, so that it is never blank. Longer
+    /// titles are cut.
     pub fn set(&self, title: &str) {
         let bytes = title.as_bytes();
         let length = bytes.len().min(self.capacity.saturating_sub(1));
@@ -230,8 +231,8 @@ impl Title {
         // SAFETY: [start, start + capacity) is the process's own writable argv/environ area, found
         // in its `stat`; after `claim` nothing else reads or writes it.
         unsafe {
-            std::ptr::write_bytes(area, 0, self.capacity);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), area, length);
+            std::ptr::write_bytes(area.add(length), 0, self.capacity - length);
         }
     }
 }

@@ -104,7 +104,7 @@ fn advise(words: impl Iterator<Item = Option<&'static str>>) -> String {
 }
 
 /// The value of `--accept` that allows this kind of difference.
-fn accepting_word(kind: DifferenceKind) -> Option<&'static str> {
+pub fn accepting_word(kind: DifferenceKind) -> Option<&'static str> {
     match kind {
         DifferenceKind::Opened => Some("open"),
         DifferenceKind::Denied => Some("4xx"),

@@ -6,7 +6,8 @@ use kctl_rehearsal::plan::{Origin, Request};
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport};
+use kctl_shared::rehearsal::{IntendedEffects, RehearsalReport};
+use kctl_shared::rehearsal_text::accepting_word;
 use kctl_shared::spec::Failure;
 
 use super::staged::Staged;
@@ -90,11 +91,9 @@ fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Op
 /// The first difference that would stop an upgrade.
 pub fn check_comparison(report: &RehearsalReport) -> Option<Fault> {
     let failure = report.failures().next()?;
-    let hint = match failure.kind {
-        DifferenceKind::Opened => "if that is intended, add --accept open",
-        DifferenceKind::Denied => "if that is intended, add --accept 4xx",
-        DifferenceKind::Hang => "if that is intended, add --accept slower",
-        _ => FIX_HINT,
+    let hint = match accepting_word(failure.kind) {
+        Some(word) => format!("if that is intended, add --accept {word}"),
+        None => FIX_HINT.to_owned(),
     };
     let message = escape(&format!("an upgrade would fail: {failure}"));
     Some(Fault::new(Code::REHEARSAL_FAILED, message).hint(hint))

@@ -11,22 +11,22 @@
 
 mod bundled;
 mod catalog;
-mod condition;
+pub(crate) mod condition;
 mod credentials;
 mod document;
-mod draft;
+pub(crate) mod draft;
 mod expression;
 mod gaps;
 mod lookup;
-mod pattern;
+pub(crate) mod pattern;
 mod places;
 mod probes;
-mod route;
+pub(crate) mod route;
 mod routing;
-mod row;
+pub(crate) mod row;
 mod samples;
 mod source;
-mod store;
+pub(crate) mod store;
 mod variety;
 
 use std::collections::BTreeMap;

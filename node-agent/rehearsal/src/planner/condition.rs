@@ -19,6 +19,7 @@ pub enum Case {
     Lower,
 }
 
+#[derive(Clone, Debug)]
 pub enum Test {
     Equals(String),
     Prefix(String),
@@ -35,17 +36,23 @@ pub enum Match {
     Yes,
 }
 
+impl Match {
+    pub fn negate(self) -> Self {
+        match self {
+            Self::No => Self::Yes,
+            Self::Maybe => Self::Maybe,
+            Self::Yes => Self::No,
+        }
+    }
+}
+
 impl Condition {
     pub fn evaluate(&self, request: &Draft) -> Match {
         let evaluate = |part: &Self| part.evaluate(request);
         match self {
             Self::All(parts) => parts.iter().map(evaluate).min().unwrap_or(Match::Yes),
             Self::Any(parts) => parts.iter().map(evaluate).max().unwrap_or(Match::No),
-            Self::Not(inner) => match evaluate(inner) {
-                Match::No => Match::Yes,
-                Match::Maybe => Match::Maybe,
-                Match::Yes => Match::No,
-            },
+            Self::Not(inner) => evaluate(inner).negate(),
             Self::Test(field, case, test) => match (request.values(field).as_slice(), case) {
                 ([value], Case::Original) => test.evaluate(value),
                 ([value], Case::Lower) => test.evaluate(&value.to_lowercase()),
@@ -103,7 +110,7 @@ impl Condition {
 }
 
 impl Test {
-    fn evaluate(&self, value: &str) -> Match {
+    pub fn evaluate(&self, value: &str) -> Match {
         let is_match = match self {
             Self::Equals(text) => Some(value == text),
             Self::Prefix(text) => Some(value.starts_with(text)),

@@ -1,5 +1,7 @@
 //! A request as the router sees it.
 
+use std::borrow::Cow;
+
 use kctl_shared::probe::Probe;
 use percent_encoding::percent_decode_str;
 
@@ -7,6 +9,8 @@ const DEFAULT_HOST: &str = "localhost";
 const BODY: &str = r#"{"name":"example","count":1}"#;
 /// Well below the longest line that nginx accepts.
 const MAX_LINE_BYTES: usize = 4096;
+/// Kong leaves these characters of a path percent-encoded.
+const RESERVED: &[u8] = b"!*'();:@&=+$,/?%#[]";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Field {
@@ -88,7 +92,7 @@ impl Draft {
             let written = Self::from_probe(probe, is_https);
             variants.push(Self {
                 host: written.host.to_lowercase(),
-                path: normalize(&written.path),
+                path: normalize(&written.path).into_owned(),
                 ..written.clone()
             });
             variants.push(written);
@@ -214,9 +218,32 @@ fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// Decodes a path, and resolves its empty segments and dots.
-fn normalize(path: &str) -> String {
-    let decoded = decode(path);
+fn decode_unreserved(path: &str) -> String {
+    let mut decoded = Vec::with_capacity(path.len());
+    let mut rest = path;
+    while let Some(at) = rest.find('%') {
+        decoded.extend(rest[..at].bytes());
+        let escape = rest
+            .get(at..at + 3)
+            .filter(|escape| escape.bytes().skip(1).all(|byte| byte.is_ascii_hexdigit()))
+            .unwrap_or("%");
+        match u8::from_str_radix(&escape[1..], 16) {
+            Ok(byte) if !RESERVED.contains(&byte) => decoded.push(byte),
+            _ => decoded.extend(escape.bytes().map(|byte| byte.to_ascii_uppercase())),
+        }
+        rest = &rest[at + escape.len()..];
+    }
+    decoded.extend(rest.bytes());
+    String::from_utf8_lossy(&decoded).into_owned()
+}
+
+/// Decodes a path as Kong does, and resolves its empty segments and dots.
+pub fn normalize(path: &str) -> Cow<'_, str> {
+    let mut pairs = path.as_bytes().windows(2);
+    if !pairs.any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
+        return path.into();
+    }
+    let decoded = decode_unreserved(path);
     let mut segments = Vec::new();
     for segment in decoded.split('/') {
         match segment {
@@ -230,5 +257,5 @@ fn normalize(path: &str) -> String {
     if matches!(decoded.rsplit('/').next(), Some("" | "." | "..")) {
         segments.push("");
     }
-    format!("/{}", segments.join("/"))
+    format!("/{}", segments.join("/")).into()
 }

@@ -4,13 +4,21 @@ use std::cell::OnceCell;
 
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
-use regex_syntax::hir::{Class, Hir, HirKind};
+use regex_syntax::hir::{Class, Hir, HirKind, Look};
 
 /// Nested repetitions could otherwise ask for gigabytes.
 const MAX_EXAMPLE_BYTES: usize = 1024;
 /// The characters that stand for a class, the most ordinary first.
 const PREFERRED: &[u8] = b"a1bcdefghijklmnopqrstuvwxyz234567890ABCDEFGHIJKLMNOPQRSTUVWXYZ-_/.";
 
+/// Texts that every value has which matches a pattern.
+#[derive(Default)]
+pub struct Literals {
+    pub start: Vec<u8>,
+    pub inner: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, Debug)]
 pub struct Pattern {
     text: String,
     /// `None` inside for syntax that only PCRE has, such as a lookahead.
@@ -25,10 +33,15 @@ impl Pattern {
         }
     }
 
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
     /// `None` if only Kong can tell.
     pub fn matches(&self, value: &str) -> Option<bool> {
+        let is_compiled = matches!(self.compiled.get(), Some(Some(_)));
         // This spares a probe the compilation of thousands of patterns.
-        if !value.starts_with(self.literal_prefix()) {
+        if (!is_compiled || !value.is_ascii()) && !value.starts_with(self.literal_prefix()) {
             return Some(false);
         }
         let regex = self
@@ -57,13 +70,45 @@ impl Pattern {
 
     /// Invents a short text. It ignores assertions such as `\b`, so the caller checks the match.
     pub fn example(&self) -> Option<String> {
-        let tree = ParserBuilder::new()
+        String::from_utf8(example_of(&self.parse()?)?).ok()
+    }
+
+    pub fn find_literals(&self) -> Literals {
+        let mut literals = Literals {
+            start: self.literal_prefix().into(),
+            inner: Vec::new(),
+        };
+        let Some(tree) = self.parse() else {
+            return literals;
+        };
+        let mut is_at_start = false;
+        for part in list_sequence(&tree) {
+            match part {
+                HirKind::Literal(text) if is_at_start => literals.start = text.0.to_vec(),
+                HirKind::Literal(text) => literals.inner.push(text.0.to_vec()),
+                _ => {}
+            }
+            is_at_start = matches!(part, HirKind::Look(Look::Start));
+        }
+        literals
+    }
+
+    fn parse(&self) -> Option<Hir> {
+        ParserBuilder::new()
             .unicode(false)
             .utf8(false)
             .build()
             .parse(&self.text)
-            .ok()?;
-        String::from_utf8(example_of(&tree)?).ok()
+            .ok()
+    }
+}
+
+/// The parts that a match passes one after the other.
+fn list_sequence(tree: &Hir) -> Vec<&HirKind> {
+    match tree.kind() {
+        HirKind::Concat(parts) => parts.iter().flat_map(list_sequence).collect(),
+        HirKind::Capture(capture) => list_sequence(&capture.sub),
+        part => vec![part],
     }
 }
 

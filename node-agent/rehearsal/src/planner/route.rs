@@ -23,13 +23,20 @@ pub struct Route {
 }
 
 impl Route {
-    pub fn new(mut row: Value) -> Self {
-        let mut route = Self {
+    /// The route as the gateway has it, with the SNIs in its row.
+    pub fn unchanged(row: Value) -> Self {
+        Self {
             real_id: row::id(&row).to_owned(),
             label: row::label(&row),
-            snis: row["snis"].take(),
+            snis: row["snis"].clone(),
             row,
-        };
+        }
+    }
+
+    /// The route as a rehearsal needs it.
+    pub fn new(row: Value) -> Self {
+        let mut route = Self::unchanged(row);
+        route.row["snis"] = Value::Null;
         if route.expression().is_none() && route.matcher_count() == 0 {
             route.row["paths"] = json!(["/"]);
         }

@@ -4,6 +4,8 @@ use serde_json::Value;
 
 /// Labels are replicated with the operation, and printed on one line.
 const MAX_LABEL_CHARS: usize = 80;
+/// The protocols of nginx's HTTP subsystem. Only Kong Enterprise has the last two.
+pub const HTTP_PROTOCOLS: [&str; 6] = ["http", "https", "grpc", "grpcs", "ws", "wss"];
 
 pub fn id(row: &Value) -> &str {
     row["id"].as_str().unwrap_or_default()

@@ -101,7 +101,7 @@ fn choose_id(entity: &Entity, position: usize) -> String {
 }
 
 /// Before format 3.0, any unusual character made a path a regular expression.
-fn mark_regex_paths(row: &mut Value) {
+pub fn mark_regex_paths(row: &mut Value) {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_~/%".contains(c);
     for path in row
         .get_mut("paths")
@@ -110,6 +110,7 @@ fn mark_regex_paths(row: &mut Value) {
         .flatten()
     {
         if let Value::String(path) = path
+            && !path.starts_with('~')
             && !path.chars().all(is_plain)
         {
             path.insert(0, '~');

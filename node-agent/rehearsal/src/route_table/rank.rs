@@ -1,0 +1,99 @@
+//! Tells which of two matching routes Kong prefers, where all of its routers agree.
+
+use serde::Serialize;
+
+use super::rule::Rule;
+use crate::planner::condition::Test;
+use crate::planner::draft::split_port;
+use crate::planner::route::Route;
+use crate::planner::row;
+
+/// The kinds of matchers that are lists. Headers are the only other kind.
+pub const LIST_MATCHERS: [&str; 6] = [
+    "methods",
+    "hosts",
+    "paths",
+    "snis",
+    "sources",
+    "destinations",
+];
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub enum Rank {
+    Expression { priority: u64 },
+    Matchers(Matchers),
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Matchers {
+    /// One bit for each of [`LIST_MATCHERS`] that the route has.
+    lists: u8,
+    header_count: usize,
+    has_plain_hosts: bool,
+    has_port: bool,
+    path: PathRank,
+}
+
+/// Kong ranks each path of a route by itself. Greater ones win.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+enum PathRank {
+    Prefix { length: usize },
+    Regex { priority: i64 },
+}
+
+impl Rank {
+    pub fn of(route: &Route, rule: &Rule) -> Self {
+        if let Some(priority) = route.priority() {
+            return Self::Expression { priority };
+        }
+        let hosts = row::texts(&route.row["hosts"]);
+        let lists = LIST_MATCHERS.iter().fold(0, |lists, field| {
+            (lists << 1) | u8::from(!route.row[*field][0].is_null())
+        });
+        let path = match rule.path.first() {
+            Some(Test::Regex(_)) => PathRank::Regex {
+                priority: route.row["regex_priority"].as_i64().unwrap_or_default(),
+            },
+            Some(Test::Prefix(text)) => PathRank::Prefix { length: text.len() },
+            _ => PathRank::Prefix { length: 0 },
+        };
+        Self::Matchers(Matchers {
+            lists,
+            header_count: route.header_count(),
+            has_plain_hosts: !hosts.iter().any(|host| host.contains('*')),
+            has_port: hosts.iter().any(|host| split_port(host).1.is_some()),
+            path,
+        })
+    }
+
+    pub fn surely_exceeds(&self, rival: &Self) -> bool {
+        match (self, rival) {
+            (Self::Expression { priority }, Self::Expression { priority: other }) => {
+                priority > other
+            }
+            (Self::Expression { .. }, Self::Matchers(_)) => true,
+            (Self::Matchers(_), Self::Expression { .. }) => false,
+            (Self::Matchers(matchers), Self::Matchers(other)) => matchers.surely_exceed(other),
+        }
+    }
+}
+
+impl Matchers {
+    fn count_kinds(&self) -> u32 {
+        self.lists.count_ones() + u32::from(self.header_count > 0)
+    }
+
+    fn surely_exceed(&self, rival: &Self) -> bool {
+        let are_alike = self.lists == rival.lists
+            && self.header_count == rival.header_count
+            && self.has_port == rival.has_port;
+        if !are_alike {
+            return self.count_kinds() > rival.count_kinds();
+        }
+        if self.has_plain_hosts == rival.has_plain_hosts {
+            return self.path > rival.path;
+        }
+        // The traditional router may prefer a wildcard that has a port or a better path.
+        self.has_plain_hosts && !rival.has_port && self.path >= rival.path
+    }
+}

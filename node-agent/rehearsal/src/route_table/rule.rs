@@ -1,0 +1,151 @@
+//! Reduces a route's condition to *rules*: alternatives that test only what a log can show.
+
+use crate::planner::condition::{Case, Condition, Match, Test};
+use crate::planner::draft::Field;
+
+/// Nested alternatives multiply. Beyond this number, a part of the condition counts as unknown.
+const MAX_RULES: usize = 1_024;
+const USUAL_METHODS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"];
+
+/// A set with one bit for each of [`USUAL_METHODS`], and one for all others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Methods(pub u8);
+
+impl Methods {
+    const ALL: Self = Self(u8::MAX);
+    const OTHER: Self = Self(1 << USUAL_METHODS.len());
+
+    pub fn of_request(method: Option<&[u8]>) -> Self {
+        method.map_or(Self::ALL, Self::named)
+    }
+
+    fn named(method: &[u8]) -> Self {
+        let position = USUAL_METHODS
+            .iter()
+            .position(|usual| usual.as_bytes() == method);
+        position.map_or(Self::OTHER, |position| Self(1 << position))
+    }
+
+    pub fn evaluate(self, request: Self) -> Match {
+        if self.0 & request.0 == 0 {
+            Match::No
+        } else if self == Self::ALL || request.0 & Self::OTHER.0 == 0 {
+            Match::Yes
+        } else {
+            Match::Maybe
+        }
+    }
+}
+
+/// Matches a request that passes all of its tests.
+#[derive(Clone, Debug)]
+pub struct Rule {
+    pub methods: Methods,
+    pub host: Option<Test>,
+    pub path: Vec<Test>,
+    /// The path must fail these tests.
+    pub excluded_paths: Vec<Test>,
+    /// Kong tests more, such as a header.
+    pub has_hidden_tests: bool,
+}
+
+impl Rule {
+    const ALWAYS: Self = Self {
+        methods: Methods::ALL,
+        host: None,
+        path: Vec::new(),
+        excluded_paths: Vec::new(),
+        has_hidden_tests: false,
+    };
+
+    fn hidden() -> Self {
+        Self {
+            has_hidden_tests: true,
+            ..Self::ALWAYS
+        }
+    }
+
+    fn from_test(field: &Field, case: Case, test: &Test) -> Self {
+        let mut rule = Self::ALWAYS;
+        match (field, case, test) {
+            // A test for presence, as `!=` implies it.
+            (Field::Method | Field::Path, _, Test::Contains(text)) if text.is_empty() => {}
+            (Field::Method, Case::Original, Test::Equals(method)) => {
+                rule.methods = Methods::named(method.as_bytes());
+            }
+            (Field::Host, ..) => rule.host = Some(test.clone()),
+            (Field::Path, Case::Original, _) => rule.path = vec![test.clone()],
+            _ => rule.has_hidden_tests = true,
+        }
+        rule
+    }
+
+    fn from_negation(condition: &Condition) -> Self {
+        let mut rule = Self::ALWAYS;
+        match condition {
+            Condition::All(parts) if parts.len() == 1 => return Self::from_negation(&parts[0]),
+            Condition::Test(Field::Path, Case::Original, test) => {
+                rule.excluded_paths = vec![test.clone()];
+            }
+            Condition::Test(Field::Method, Case::Original, Test::Equals(method))
+                if USUAL_METHODS.contains(&method.as_str()) =>
+            {
+                rule.methods = Methods(!Methods::named(method.as_bytes()).0);
+            }
+            _ => rule.has_hidden_tests = true,
+        }
+        rule
+    }
+
+    fn intersect(&self, other: &Self) -> Self {
+        let has_two_hosts = self.host.is_some() && other.host.is_some();
+        Self {
+            methods: Methods(self.methods.0 & other.methods.0),
+            host: self.host.as_ref().or(other.host.as_ref()).cloned(),
+            path: [&self.path[..], &other.path].concat(),
+            excluded_paths: [&self.excluded_paths[..], &other.excluded_paths].concat(),
+            has_hidden_tests: self.has_hidden_tests || other.has_hidden_tests || has_two_hosts,
+        }
+    }
+
+    fn tests_url(&self) -> bool {
+        self.host.is_some() || !self.path.is_empty() || !self.excluded_paths.is_empty()
+    }
+}
+
+/// Each request that meets `condition` matches one of the rules.
+pub fn expand(condition: &Condition) -> Vec<Rule> {
+    match condition {
+        Condition::All(parts) => parts.iter().map(expand).fold(vec![Rule::ALWAYS], multiply),
+        Condition::Any(parts) => merge_methods(parts.iter().flat_map(expand).collect()),
+        Condition::Not(inner) => vec![Rule::from_negation(inner)],
+        Condition::Test(field, case, test) => vec![Rule::from_test(field, *case, test)],
+        Condition::Unknown => vec![Rule::hidden()],
+    }
+}
+
+fn multiply(mut earlier: Vec<Rule>, later: Vec<Rule>) -> Vec<Rule> {
+    // Paths come after hosts, and have to stay because they decide the rank.
+    if earlier.len() > 1 && later.len() > 1 && earlier.len() * later.len() > MAX_RULES {
+        earlier = vec![Rule::hidden()];
+    }
+    earlier
+        .iter()
+        .flat_map(|first| later.iter().map(|second| first.intersect(second)))
+        .collect()
+}
+
+fn merge_methods(alternatives: Vec<Rule>) -> Vec<Rule> {
+    if alternatives.iter().any(Rule::tests_url) {
+        return alternatives;
+    }
+    vec![Rule {
+        methods: Methods(
+            alternatives
+                .iter()
+                .fold(0, |all, rule| all | rule.methods.0),
+        ),
+        has_hidden_tests: alternatives.iter().any(|rule| rule.has_hidden_tests),
+        ..Rule::ALWAYS
+    }]
+}

@@ -7,9 +7,11 @@
 //! | [`plan`] | Its result: a declarative configuration, and the requests |
 //! | [`run`] | What one Kong did with these requests |
 //! | [`compare`] | Turns the runs of both releases into a report |
+//! | [`route_table`] | Attributes real requests to routes, with the planner's model of them |
 #![deny(clippy::disallowed_methods)]
 
 pub mod compare;
 pub mod plan;
 pub mod planner;
+pub mod route_table;
 pub mod run;

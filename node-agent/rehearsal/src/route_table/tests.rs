@@ -1,0 +1,259 @@
+use std::collections::BTreeSet;
+
+use futures_util::FutureExt as _;
+use kctl_shared::routes::{RouteLabel, RouteScope, RouteSelector, RouteWatches};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::planner::Store;
+
+fn open(workspaces: &[Value]) -> Vec<Store> {
+    let open_one = |file: &Value| {
+        let mut file = file.clone();
+        file["_format_version"] = json!("3.0");
+        Store::from_declarative(&file)
+    };
+    workspaces.iter().map(open_one).collect()
+}
+
+fn read(stores: &[Store], router: Router) -> RouteTable {
+    RouteTable::new(
+        Inventory::read(stores, router)
+            .now_or_never()
+            .unwrap()
+            .unwrap(),
+    )
+}
+
+fn build(routes: Value) -> RouteTable {
+    read(&open(&[json!({"routes": routes})]), Router::Traditional)
+}
+
+/// `request` is a method, a target and optionally a host.
+fn attribute(table: &mut RouteTable, request: &str) -> Option<Attribution> {
+    let words: Vec<_> = request.split(' ').map(str::as_bytes).collect();
+    table.attribute(Some(words[0]), words.get(2).copied(), words[1])
+}
+
+fn find_label(table: &RouteTable, key: RouteKey, route: Option<&str>) -> Option<RouteLabel> {
+    let scope = RouteScope {
+        route: route.map(Into::into),
+        ..RouteScope::default()
+    };
+    let selector = RouteSelector {
+        plugin: None,
+        scopes: [scope].into(),
+    };
+    let mut selection = Selection::new(table, &selector, &PluginScopes::default());
+    selection
+        .update(table, &BTreeSet::new())
+        .members
+        .get(&key)
+        .cloned()
+}
+
+fn assert_routes(mut table: RouteTable, cases: &[(&str, &str)]) {
+    for (request, expected) in cases {
+        let name = attribute(&mut table, request)
+            .map(|found| find_label(&table, found.key, None).unwrap().name)
+            .unwrap_or_default();
+        let names: BTreeSet<_> = name.split(" or ").collect();
+        assert_eq!(names, expected.split(" or ").collect(), "{request}");
+    }
+}
+
+fn select_plugin(workspaces: &[Value]) -> (RouteTable, Selection) {
+    let stores = open(workspaces);
+    let selector = RouteSelector {
+        plugin: Some("mine".into()),
+        ..RouteSelector::default()
+    };
+    let watches = RouteWatches::from([("change".into(), selector.clone())]);
+    let plugins = PluginScopes::read(&stores, &watches)
+        .now_or_never()
+        .unwrap()
+        .unwrap();
+    let table = read(&stores, Router::Traditional);
+    let selection = Selection::new(&table, &selector, &plugins);
+    (table, selection)
+}
+
+#[test]
+fn only_routes_that_surely_lose_are_dropped() {
+    let table = build(json!([
+        {"name": "rest", "paths": ["/"]},
+        {"name": "orders", "paths": ["/orders", "/o/", "/café"]},
+        {"name": "item", "paths": [r"~/orders/(?<id>\d+)$"]},
+        {"name": "write", "paths": ["/ord"], "methods": ["POST", "PURGE"]},
+        {"name": "beta", "paths": ["/beta"], "headers": {"x-beta": ["1", "2"]}},
+        {"name": "tls", "paths": ["/tls"], "snis": ["a.test"]},
+        {"name": "pcre", "paths": ["~/look(?!out)"]},
+        {"name": "tcp", "protocols": ["tcp"], "destinations": [{"port": 9}]},
+    ]));
+    assert_routes(
+        table,
+        &[
+            ("GET /other", "rest"),
+            ("GET /ordersheet", "orders"),
+            ("GET /orders/7?next=/x", "item"),
+            ("GET //x/%2e%2E/%6frders/./7", "item"),
+            ("GET /orders%2f7", "orders"),
+            ("GET /caf%C3%A9", "orders"),
+            ("GET http://a.test/o/1", "orders"),
+            ("POST /orders/7", "write"),
+            ("LOCK /orders", "orders or write"),
+            ("GET /beta", "beta or rest"),
+            ("GET /tls", "tls or rest"),
+            ("GET /lookout", "pcre or rest"),
+            ("OPTIONS *", ""),
+        ],
+    );
+}
+
+#[test]
+fn hosts_decide_where_the_log_has_them() {
+    let table = build(json!([
+        {"name": "api", "hosts": ["a.test"], "paths": ["/api"]},
+        {"name": "orders", "hosts": ["a.test"], "paths": ["/api/orders"]},
+        {"name": "other", "hosts": ["b.*"], "paths": ["/api/other"]},
+        {"name": "shop", "hosts": ["a.test"], "paths": ["/shop"]},
+        {"name": "shops", "hosts": ["*.test"], "paths": ["/shop"]},
+    ]));
+    assert_routes(
+        table,
+        &[
+            ("GET /api/orders", "orders"),
+            ("GET /api/other", "other or api"),
+            ("GET /api/other b.test", "other"),
+            ("GET /shop", "shop or shops"),
+            ("GET /shop A.test:8000", "shop"),
+            ("GET /shop x.y.test", "shops"),
+            ("GET /shop test", ""),
+        ],
+    );
+}
+
+#[test]
+fn expressions_rank_by_priority() {
+    let stores = open(&[json!({"routes": [
+        {"name": "rest", "paths": ["/"]},
+        {"name": "low", "priority": 1, "expression": r#"http.path ^= "/a" || http.path == "/b""#},
+        {"name": "high", "priority": 2,
+         "expression": r#"http.path ^= "/a" && http.method != "GET" && !(http.path =^ ".js")"#},
+        {"name": "plain", "protocols": ["http"], "expression": r#"http.path ~ "/plain$""#},
+    ]})]);
+    assert_routes(
+        read(&stores, Router::Expressions),
+        &[
+            ("GET /a", "low"),
+            ("PUT /a", "high"),
+            ("PUT /a.js", "low"),
+            ("GET /b", "low"),
+            ("GET /b/", "rest"),
+            ("GET /x/plain", "plain or rest"),
+        ],
+    );
+}
+
+#[test]
+fn patterns_that_begin_alike_are_told_apart() {
+    let routes: Value = (0..12)
+        .map(|n| json!({"name": format!("r{n}"), "paths": [format!(r"/(v1|v2)/\w+/r{n}s?$")]}))
+        .collect();
+    assert_routes(
+        read(&open(&[json!({"routes": routes})]), Router::Legacy),
+        &[
+            ("GET /v1/r2/r1", "r1"),
+            ("GET /v2/x/r11s", "r11"),
+            ("GET /v3/x/r1", ""),
+        ],
+    );
+}
+
+#[test]
+fn routes_that_a_log_cannot_tell_apart_keep_one_key() {
+    let build_with_tenants = |count| {
+        let tenants = (0..count).map(|n| json!({"hosts": [format!("t{n}.test")]}));
+        let named =
+            ["orders", "shop"].map(|name| json!({"name": name, "paths": [format!("/{name}")]}));
+        build(tenants.chain(named).collect())
+    };
+    let mut former = build_with_tenants(6);
+    let orders = attribute(&mut former, "GET /orders/1").unwrap();
+    let mut table = build_with_tenants(7);
+    table.inherit_from(former);
+
+    let label = find_label(&table, orders.key, Some("orders")).unwrap();
+    assert!(label.is_ambiguous && !label.is_certain);
+    let global = find_label(&table, orders.key, None).unwrap();
+    assert!(global.is_certain);
+    assert_eq!(global.name, "orders or 7 others");
+    assert_eq!(find_label(&table, orders.key, Some("shop")), None);
+    assert_eq!(attribute(&mut table, "GET /orders/2"), Some(orders));
+    assert!(!orders.is_tentative);
+    assert!(attribute(&mut table, "GET /x").unwrap().is_tentative);
+}
+
+#[test]
+fn the_key_of_an_unnamed_route_does_not_depend_on_its_id() {
+    let one = build(json!([{"id": "1", "paths": ["/a"]}]));
+    let other = build(json!([{"id": "2", "paths": ["/a"], "hosts": {}, "methods": []}]));
+    assert_eq!(
+        one.find_by_label("1").unwrap(),
+        other.find_by_label("2").unwrap()
+    );
+}
+
+#[test]
+fn a_plugin_selects_the_routes_on_which_it_runs() {
+    let route = |name: &str| json!({"name": name, "paths": [format!("/{name}")]});
+    let (table, mut selection) = select_plugin(&[
+        json!({
+            "consumers": [{"username": "ann"}],
+            "services": [
+                {"name": "on", "routes": [route("served")]},
+                {"name": "off", "enabled": false, "routes": [route("unserved")]},
+            ],
+            "routes": (["own", "partial", "disabled", "tcp", "global"].map(route)),
+            "plugins": [
+                {"name": "mine", "service": "on"},
+                {"name": "mine", "service": "off"},
+                {"name": "mine", "route": "own"},
+                {"name": "mine", "route": "partial", "consumer": "ann"},
+                {"name": "mine", "route": "disabled", "enabled": false},
+                {"name": "mine", "route": "tcp", "protocols": ["tcp"]},
+                {"name": "other"},
+            ],
+        }),
+        json!({"routes": [{"name": "global", "paths": ["/b"]}], "plugins": [{"name": "mine"}]}),
+    ]);
+    let set = selection.update(&table, &BTreeSet::new());
+    let labels: BTreeSet<_> = set
+        .members
+        .values()
+        .map(|label| (&*label.name, label.is_certain))
+        .collect();
+    assert_eq!(
+        labels,
+        [
+            ("global", true),
+            ("own", true),
+            ("partial", false),
+            ("served", true)
+        ]
+        .into()
+    );
+    assert_eq!(set.route_count, 4);
+
+    let own = table.find_by_label("own").unwrap();
+    assert!(!selection.update(&table, &[own].into()).members[&own].is_certain);
+}
+
+#[test]
+fn stream_routes_are_not_counted() {
+    let (_, selection) = select_plugin(&[json!({
+        "routes": [{"protocols": ["tcp"], "destinations": [{"port": 9}]}],
+        "plugins": [{"name": "mine"}],
+    })]);
+    assert!(selection.has_only_stream_routes());
+}

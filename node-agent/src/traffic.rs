@@ -7,6 +7,7 @@
 //! - *Samples*: what Kong has logged since the previous sample.
 //! - *Gauges*: figures that the logs lack, such as requests in flight. They are read from Kong, and
 //!   arrive with the next sample.
+//! - *Routes*: Kong's routes, and those that each change in progress affects.
 //! - *Turns*: the iterations of the main loop. Each tells which releases Kong runs.
 //!
 //! Once Kong is verified to run a new release, that release gets a *watch*: its requests and errors
@@ -18,7 +19,7 @@
 //! |---|---|
 //! | `Idle` | has no traffic |
 //! | `Busy` | has traffic |
-//! | `Compared` | has traffic during an operation, which may compare changed nodes with it |
+//! | `Compared` | has traffic during a change, which may compare changed nodes with it |
 //! | `ChangedIdle` | was just changed, and has no traffic |
 //! | `Changed` | was just changed, and has or expects traffic |
 //!
@@ -26,16 +27,18 @@
 
 mod activity;
 mod recorder;
+mod routes;
 mod tally;
 mod workers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
+use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::{NodeSpec, NodeStatus, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use parking_lot::Mutex;
@@ -51,12 +54,17 @@ use recorder::Recorder;
 const PROBE_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many readings of the gauges are taken in quick succession at the start.
 const FIRST_READINGS: usize = 3;
+/// How long the agent's start waits for Kong's routes. Without them, the requests from before the
+/// start count only for the node.
+const FIRST_ROUTES_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Monitor {
     recorder: Mutex<Recorder>,
     /// Ends the pauses between samples when a change begins.
     change_began: Notify,
+    /// Signals a sample or a watch, either of which may call for a reading of Kong's routes.
+    may_need_routes: Notify,
     /// Held from taking a sample until it is recorded, so that samples keep their order.
     sampling_lock: tokio::sync::Mutex<()>,
 }
@@ -82,8 +90,9 @@ fn gauge_interval(pace: Pace) -> Duration {
 impl Monitor {
     /// Samples, and puts each report that is due into `status`. Runs until it is dropped.
     pub async fn run(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
-        join(
+        join3(
             self.keep_sampling(gateway, status),
+            self.keep_reading_routes(gateway, status),
             self.keep_reading_gauges(gateway),
         )
         .await;
@@ -94,11 +103,34 @@ impl Monitor {
             self.pause(sample_interval(self.pace())).await;
             // Until the main loop's first turn, it is unknown which releases the errors belong to.
             // That turn also makes the first report.
-            let has_had_turn = self.recorder.lock().report().is_some();
+            let has_had_turn = !self.recorder.lock().is_first_turn();
             if has_had_turn && self.record_sample(gateway).await {
                 status.send_modify(|status| self.add_to(status));
             }
         }
+    }
+
+    async fn keep_reading_routes(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
+        loop {
+            self.may_need_routes.notified().await;
+            // Kong's version is unknown until then.
+            if self.recorder.lock().is_first_turn() {
+                continue;
+            }
+            let watches = self.recorder.lock().routes.list_wanted();
+            gateway.refresh_routes(&watches).await;
+            self.select_routes(gateway);
+            let has_news = self.recorder.lock().routes.has_news();
+            if has_news {
+                self.recorder.lock().update_report(Timestamp::now());
+                status.send_modify(|status| self.add_to(status));
+            }
+        }
+    }
+
+    fn select_routes(&self, gateway: &dyn Traffic) {
+        let routes = &mut self.recorder.lock().routes;
+        routes.set_routes(gateway.select_routes(&routes.list_wanted()));
     }
 
     async fn keep_reading_gauges(&self, gateway: &dyn Traffic) {
@@ -132,6 +164,11 @@ impl Monitor {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
+        let is_first_turn = self.recorder.lock().is_first_turn();
+        if is_first_turn {
+            // It only reads, so cancelling it is safe.
+            let _elapsed = timeout(FIRST_ROUTES_TIMEOUT, gateway.read_routes_for_history()).await;
+        }
         let sampling_guard = self.sampling_lock.lock().await;
         // The first turn and the turn after a reload need a fresh sample.
         let needs_sample = self.recorder.lock().needs_sample();
@@ -157,6 +194,13 @@ impl Monitor {
             self.probe(gateway, plugin, probes).await;
         }
         self.recorder.lock().update_report(Timestamp::now());
+        self.may_need_routes.notify_one();
+    }
+
+    /// Reports on the routes of these changes from now on, and on no others.
+    pub fn watch_routes(&self, watches: RouteWatches) {
+        self.recorder.lock().routes.watch(watches, Timestamp::now());
+        self.may_need_routes.notify_one();
     }
 
     /// Kong is about to load these releases.
@@ -175,7 +219,7 @@ impl Monitor {
     /// because an outage may begin and end while the main loop is busy.
     pub fn add_to(&self, status: &mut NodeStatus) {
         let recorder = self.recorder.lock();
-        status.traffic = recorder.report().cloned();
+        status.traffic = recorder.report();
         status
             .conditions
             .retain(|condition| condition.code != Code::DATABASE_UNREACHABLE);
@@ -189,6 +233,9 @@ impl Monitor {
         let _sampling_guard = self.sampling_lock.lock().await;
         let sample = self.take_sample(gateway).await;
         self.note_outage(gateway);
+        // The sample may have a new key for routes that the log cannot tell apart.
+        self.select_routes(gateway);
+        self.may_need_routes.notify_one();
 
         let mut recorder = self.recorder.lock();
         let now = Timestamp::now();

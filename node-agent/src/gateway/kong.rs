@@ -165,6 +165,8 @@ pub struct Kong {
     sampler: Mutex<traffic::Sampler>,
     /// The figures that Kong's APIs have given since the last sample.
     gauges: Mutex<gauges::Readings>,
+    /// Kong's routes, to which requests are attributed.
+    routes: Mutex<traffic::routes::Routes>,
 }
 
 /// Findings of earlier changes and preflights, which later observations report to users.
@@ -225,6 +227,7 @@ impl Kong {
             working_dir_cache: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),
             gauges: Mutex::default(),
+            routes: Mutex::default(),
             ready_at: Mutex::default(),
             database_outage: LastOutage::default(),
             proof_given_up: Notify::new(),

@@ -1,9 +1,10 @@
-//! Turns samples of Kong's traffic into the report for the leader. The report has three parts:
+//! Turns samples of Kong's traffic into the report for the leader. The report has four parts:
 //!
 //! - The *timeline* counts requests, statuses and crashes in slices of time.
 //! - The *errors* are uncaught Lua errors, by plugin and release.
 //! - A *watch* counts requests and errors since Kong was proven to run a new release, and has the
 //!   result of its *probes* (test requests); see [`watches`].
+//! - The *routes* of each change in progress have their own figures; see [`RouteRecorder`].
 //!
 //! This file takes the three inputs:
 //!
@@ -31,6 +32,7 @@ use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
 use kctl_shared::traffic::{TrafficReport, WATCH_MS};
 
 use super::activity::Activity;
+use super::routes::RouteRecorder;
 use super::tally::Tally;
 use super::workers::{Releases, Workers};
 use crate::gateway::{LogHistory, Pace, TrafficSample, UncaughtError};
@@ -56,6 +58,7 @@ pub struct Recorder {
     errors: Tally,
     /// Errors that plugins have logged themselves.
     logged: Tally,
+    pub routes: RouteRecorder,
 
     // The watches, and what the next one starts with.
     watches: BTreeMap<PluginName, ActiveWatch>,
@@ -71,7 +74,7 @@ pub struct Recorder {
     was_busy_before_reload: bool,
 
     // When to report.
-    /// The report that the leader has, with its time.
+    /// The report that the leader has, with its time and without its routes.
     last_report: Option<(Timestamp, TrafficReport)>,
     /// The leader needs the timeline at once.
     is_report_urgent: bool,
@@ -103,12 +106,13 @@ impl Recorder {
         let expects_traffic = self.was_busy_before_drain
             || self.watches.values().any(|active| active.expects_traffic);
         let is_active = self.is_active(now);
+        let is_during_change = self.has_operation || self.routes.has_watches();
 
         if was_just_changed && (is_active || expects_traffic) {
             Pace::Changed
         } else if was_just_changed {
             Pace::ChangedIdle
-        } else if is_active && self.has_operation {
+        } else if (is_active && is_during_change) || self.routes.is_awaited(now) {
             // The leader may compare the traffic of changed nodes with this node's.
             Pace::Compared
         } else if is_active {
@@ -123,7 +127,7 @@ impl Recorder {
         self.is_first_turn() || self.has_reloaded
     }
 
-    fn is_first_turn(&self) -> bool {
+    pub fn is_first_turn(&self) -> bool {
         self.last_report.is_none()
     }
 
@@ -182,6 +186,9 @@ impl Recorder {
         if is_new_outage {
             self.is_report_urgent = true;
             self.mark_unnoticed_outage(now);
+            self.routes.begin_outage(now.minus_ms(UNNOTICED_MS), now);
+        } else {
+            self.routes.extend_outage(now);
         }
     }
 
@@ -269,6 +276,7 @@ impl Recorder {
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
         let is_reload = self.workers.update(&sample, now);
         let is_first_sample = self.draft.timeline.slices.is_empty();
+        self.routes.advance(now);
         if let Some(history) = &sample.history {
             self.record_log_history(history, now);
         }
@@ -276,6 +284,7 @@ impl Recorder {
         let mut counts = self.subtract_probes(sample.counts);
         if counts.requests > 0 {
             self.activity.record(now);
+            self.routes.note_request(now);
         }
         if sample.is_counted {
             self.count_watched_requests(counts.requests);
@@ -300,9 +309,20 @@ impl Recorder {
             slice.counts.ms = now.since(self.draft.timeline.until);
             mark_as_outage(&mut slice);
         }
+        let slice_start = self.draft.timeline.until.min(now);
         self.draft.timeline.push(slice, now);
+        if is_reload {
+            // The first slice has no length.
+            let has_length = self.draft.timeline.slices.len() > 1;
+            self.routes
+                .note_reload(if has_length { slice_start } else { now }, now);
+        }
+        self.routes.record(&sample.answers, slice_start);
+        self.routes.set_blind_spot(sample.blind_spots.paths.clone());
 
         self.draft.unreadable = sample.unreadable;
+        self.draft.blind_spots = sample.blind_spots;
+        self.draft.are_statuses_delayed = sample.are_statuses_delayed;
         self.draft.config_delay_ms = sample.config_delay_ms;
         self.can_count_requests = sample.is_counted;
         self.restarts_for_changes = sample.restarts;
@@ -357,12 +377,13 @@ impl Recorder {
 
             // A reload ends a slice, and the slice after it is marked. A reload from before the
             // first slice is dropped.
-            let has_earlier_slice = !timeline.slices.is_empty();
-            let reload = pending_reload
-                .take_if(|at| *at < end)
-                .filter(|_| has_earlier_slice);
+            let reload = match pending_reload.take_if(|at| *at < end) {
+                Some(at) if !timeline.slices.is_empty() => Some(at.max(timeline.until)),
+                _ => None,
+            };
             if let Some(reloaded_at) = reload {
-                timeline.push(Slice::default(), reloaded_at.max(timeline.until));
+                timeline.push(Slice::default(), reloaded_at);
+                self.routes.note_reload(reloaded_at, reloaded_at);
             }
 
             // An empty slice fills the seconds without requests.

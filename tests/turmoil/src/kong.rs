@@ -17,12 +17,13 @@ use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_node_agent::gateway::{
     Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace,
-    Preflight, Progress, Rehearsal, RehearsalReports, Runtime, Traffic, TrafficSample,
+    Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime, Traffic, TrafficSample,
     WantedPlugins,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
+use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
 use rand::RngExt as _;
 
@@ -445,6 +446,15 @@ impl Traffic for Kong {
 
     fn sample_traffic(&self) -> Option<TrafficSample> {
         None
+    }
+
+    async fn read_routes_for_history(&self) {}
+
+    async fn refresh_routes(&self, _: &RouteWatches) {}
+
+    fn select_routes(&self, watches: &RouteWatches) -> RouteSets {
+        let keys = watches.keys().cloned();
+        keys.map(|key| (key, Ok(Default::default()))).collect()
     }
 
     fn database_outage(&self) -> Option<Failure> {

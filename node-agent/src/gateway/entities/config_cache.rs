@@ -20,8 +20,9 @@ use serde_json::Value;
 
 use crate::gateway::admin_api;
 use crate::gateway::conf::kong_env::KongEnv;
-use lmdb::{Snapshot, Version};
+use lmdb::Snapshot;
 
+pub use lmdb::Version;
 pub use workspaces::read_workspaces;
 
 const DATABASE: &str = "_default";
@@ -66,6 +67,11 @@ pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> 
     plugin_rows
         .map(|(id, row)| admin_api::entity_from_row(id, row, ""))
         .collect()
+}
+
+/// `None` if the node is no data plane, or has no readable cache.
+pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<Version> {
+    Some(Snapshot::open(&lmdb_path(prefix, prepared)?)?.version)
 }
 
 fn lmdb_path(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {

@@ -28,14 +28,6 @@ pub struct DeclarativePlugins {
 }
 
 impl DeclarativePlugins {
-    /// Reads the plugins from the file at `path`.
-    ///
-    /// # Errors
-    /// `DECLARATIVE_CONFIG_INVALID`.
-    pub fn read(path: &Path, kong_rights: &Rights) -> Result<Self, Failure> {
-        Self::parse(read_text(path, kong_rights)?, path.display().to_string())
-    }
-
     /// Finds the plugins in `text`, which is YAML or JSON. `place` names its source in errors.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ pub(super) mod detach;
 mod file_drift;
 pub(super) mod memory_only;
 mod rehearsal_plan;
+mod stored;
 
 use async_trait::async_trait;
 use kctl_kong_config::fit::fit;

@@ -17,8 +17,12 @@ const SLOW_REPORT_INTERVAL_MS: u64 = 6 * SLICE_MS;
 
 impl Recorder {
     /// The report that the leader has; `None` before the first one.
-    pub fn report(&self) -> Option<&TrafficReport> {
-        self.last_report.as_ref().map(|(_, report)| report)
+    pub fn report(&self) -> Option<TrafficReport> {
+        let (_, report) = self.last_report.as_ref()?;
+        Some(TrafficReport {
+            routes: Some(self.routes.report().clone()),
+            ..report.clone()
+        })
     }
 
     /// Replaces the report if a new one is due. Returns whether it did.
@@ -27,9 +31,13 @@ impl Recorder {
         self.logged.expire(now);
         self.logged.retain(|line| line.ongoing.is_some());
 
+        self.is_report_urgent |= self.routes.has_news();
         let report = self.build_report(now);
         let is_due = self.is_report_due(&report, now);
         if is_due {
+            if self.is_report_urgent || !self.routes.is_paused(now) {
+                self.routes.update_report(now);
+            }
             self.last_report = Some((now, report));
             self.is_report_urgent = false;
         }
@@ -68,8 +76,10 @@ impl Recorder {
             Pace::Busy | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
         };
         let has_interval_passed = now.0.abs_diff(reported_at.0) >= interval_ms;
-        let has_new_counts =
-            self.is_active(now) || last.errors != report.errors || last.watches != report.watches;
+        let has_new_counts = self.is_active(now)
+            || self.routes.is_awaited(now)
+            || last.errors != report.errors
+            || last.watches != report.watches;
         self.is_report_urgent
             || (has_new_counts && has_interval_passed)
             || without_counts(last) != without_counts(report)

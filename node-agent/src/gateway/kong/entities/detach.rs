@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::gateway::admin_api::DataPlane;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::entities::declarative_plugins::DeclarativePlugins;
+use crate::gateway::entities::declarative_plugins::{DeclarativePlugins, read_text};
 use crate::gateway::entities::ingress;
 use crate::gateway::kong::Kong;
 use crate::gateway::{Entities as _, POSTED_CONFIG_NAME};
@@ -86,6 +86,16 @@ impl Kong {
         &self,
         prepared: &KongEnv,
     ) -> Result<Option<DeclarativePlugins>, Failure> {
+        self.read_declared_text(prepared)?
+            .map(|(text, place)| DeclarativePlugins::parse(text, place))
+            .transpose()
+    }
+
+    /// The text of that configuration, and its place for messages.
+    pub(super) fn read_declared_text(
+        &self,
+        prepared: &KongEnv,
+    ) -> Result<Option<(String, String)>, Failure> {
         if let Some(file) = self.declarative_file_path(prepared) {
             if let Ok(place) = Place::resolve(&file) {
                 // Remember where the path's symbolic links lead, so that a later edit notices if
@@ -93,7 +103,8 @@ impl Kong {
                 // the rights of Kong's user.
                 let _recorded = self.targets.check_and_record(&file, &place);
             }
-            return DeclarativePlugins::read(&file, &self.identity().rights).map(Some);
+            let text = read_text(&file, &self.identity().rights)?;
+            return Ok(Some((text, file.display().to_string())));
         }
         if !prepared.home().is_declarative() {
             return Ok(None);
@@ -101,7 +112,7 @@ impl Kong {
         let Some(text) = self.declared_string(prepared)? else {
             return Ok(None);
         };
-        DeclarativePlugins::parse(text, DECLARED_STRING.into()).map(Some)
+        Ok(Some((text, DECLARED_STRING.into())))
     }
 
     /// The declarative configuration that is written into a setting instead of a file.

@@ -1,0 +1,140 @@
+//! Decides when the agent reads Kong's routes. Hundreds of nodes may share one database, so the
+//! pauses grow with the number of rows, and with each reading that was of no use.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Kong takes about a hundredth of this to send a row.
+const INTERVAL_PER_ROW: Duration = Duration::from_millis(30);
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_INTERVAL: Duration = Duration::from_secs(600);
+/// After a request of an unknown route, the pause is this many times shorter.
+const HURRY_FACTOR: u32 = 10;
+/// Comparing the version of a configuration costs at most one request for `/status`.
+const VERSION_INTERVAL: Duration = Duration::from_secs(2);
+/// A failure may last, for example if the agent's token may not read routes.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// The reason for a reading. Later variants are more urgent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    #[default]
+    Nothing,
+    Traffic,
+    /// A request matched no route.
+    UnknownRoute,
+    /// The metrics name a route that the table lacks.
+    UnknownLabel,
+    FailedWatch,
+    NewWatch,
+}
+
+impl Need {
+    /// Whether the table is good enough if the configuration has the same version. A watch needs
+    /// the plugins too, and a reload gives unnamed routes other labels.
+    pub fn accepts_same_version(self) -> bool {
+        self <= Self::UnknownRoute
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    OtherRoutes,
+    SameRoutes,
+    /// Nothing was read, because the configuration has not changed.
+    SameVersion,
+    /// The routes were not read, because the node is idle and no watch selects any.
+    Skipped,
+    Failed,
+}
+
+#[derive(Debug, Default)]
+pub struct Schedule {
+    /// How many rows the last complete reading had.
+    pub row_count: usize,
+    last: Option<(Instant, Outcome)>,
+    /// Readings in a row that failed, or did not find an unknown route. Each doubles the pause.
+    useless_readings: u32,
+}
+
+impl Schedule {
+    pub fn is_due(&self, need: Need, now: Instant) -> bool {
+        let Some((read_at, outcome)) = self.last else {
+            return need != Need::Nothing;
+        };
+        let interval = INTERVAL_PER_ROW
+            .saturating_mul(self.row_count.try_into().unwrap_or(u32::MAX))
+            .clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let backoff = 2u32.saturating_pow(self.useless_readings);
+        let hurried = (interval / HURRY_FACTOR).saturating_mul(backoff);
+        let pause = match (need, outcome) {
+            (Need::Nothing, _) => return false,
+            (Need::NewWatch, _) => return true,
+            (_, Outcome::Failed) => hurried.min(interval.max(MAX_RETRY_PAUSE)),
+            (_, Outcome::SameVersion) => VERSION_INTERVAL,
+            (Need::Traffic, _) => interval,
+            _ => hurried.min(interval),
+        };
+        now.duration_since(read_at) >= pause
+    }
+
+    pub fn record(&mut self, need: Need, outcome: Outcome, now: Instant) {
+        self.useless_readings = match (need, outcome) {
+            (_, Outcome::Skipped) => return,
+            // A change waits for the retry, whatever failed before it.
+            (Need::NewWatch, _) => 0,
+            (_, Outcome::Failed)
+            | (Need::UnknownRoute | Need::UnknownLabel, Outcome::SameRoutes) => {
+                self.useless_readings.saturating_add(1)
+            }
+            _ => 0,
+        };
+        self.last = Some((now, outcome));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_grow_with_the_table_and_with_useless_readings() {
+        for (row_count, need, outcome, expected) in [
+            (5, Need::Nothing, Outcome::SameRoutes, &[][..]),
+            (5, Need::Traffic, Outcome::SameRoutes, &[0, 10, 20, 30, 40]),
+            (5_000, Need::Traffic, Outcome::SameRoutes, &[0, 150]),
+            (5_000, Need::Traffic, Outcome::SameVersion, &[0, 2, 4, 6, 8]),
+            (
+                5,
+                Need::UnknownRoute,
+                Outcome::OtherRoutes,
+                &[0, 1, 2, 3, 4],
+            ),
+            (
+                5,
+                Need::UnknownRoute,
+                Outcome::SameRoutes,
+                &[0, 2, 6, 14, 24],
+            ),
+            (5, Need::FailedWatch, Outcome::Failed, &[0, 2, 6, 14, 30]),
+        ] {
+            let mut schedule = Schedule {
+                row_count,
+                ..Schedule::default()
+            };
+            let start = Instant::now();
+            let mut readings = Vec::new();
+            for second in 0..200 {
+                let now = start + Duration::from_secs(second);
+                if schedule.is_due(need, now) {
+                    schedule.record(need, outcome, now);
+                    readings.push(second);
+                }
+            }
+            readings.truncate(5);
+            assert_eq!(readings, expected, "{need:?} {outcome:?}");
+        }
+    }
+}

@@ -1,0 +1,122 @@
+use kctl_shared::codes::Code;
+use kctl_shared::routes::{RouteCounts, RouteLabel, RouteSelector};
+use kctl_shared::spec::Failure;
+
+use super::*;
+use crate::gateway::{LogHistory, Pace, TrafficSample};
+use crate::traffic::recorder::Recorder;
+
+const KEY: &str = "change";
+
+fn answer(status: u16, time_ms: u32, sent_at: Option<u64>) -> Answers {
+    Answers {
+        route: Some(1),
+        counts: RouteCounts::of(1, status, Some(time_ms)),
+        sent_at: sent_at.map(Timestamp),
+    }
+}
+
+fn sample(worker: i32, answers: &[Answers]) -> TrafficSample {
+    TrafficSample {
+        serving: [worker].into(),
+        answers: answers.to_vec(),
+        ..TrafficSample::default()
+    }
+}
+
+fn start_watching() -> Recorder {
+    let now = Timestamp(1_000);
+    let mut recorder = Recorder::default();
+    let first = TrafficSample {
+        history: Some(LogHistory::default()),
+        ..sample(1, &[])
+    };
+    recorder.record(first, now);
+    recorder.update_report(now);
+    recorder
+        .routes
+        .watch([(KEY.into(), RouteSelector::default())].into(), now);
+    let set = RouteSet {
+        route_count: 1,
+        members: [(1, RouteLabel::default())].into(),
+    };
+    recorder
+        .routes
+        .set_routes([(KEY.into(), Ok(set.into()))].into());
+    recorder
+}
+
+fn report(recorder: &mut Recorder, now: u64) -> RouteReport {
+    assert!(recorder.update_report(Timestamp(now)));
+    recorder.report().unwrap().routes.unwrap()
+}
+
+#[test]
+fn an_idle_node_reports_each_change_of_a_watch_once() {
+    let mut recorder = start_watching();
+    assert_eq!(report(&mut recorder, 1_000).watches[KEY].route_count, 1);
+    assert!(!recorder.update_report(Timestamp(9_000)));
+
+    let mut blind = sample(1, &[]);
+    blind.blind_spots.paths = Some("no log".into());
+    recorder.record(blind, Timestamp(9_000));
+    assert_eq!(
+        report(&mut recorder, 9_000).watches[KEY].unknown.as_deref(),
+        Some("no log")
+    );
+
+    recorder.routes.watch(RouteWatches::new(), Timestamp(9_000));
+    assert_eq!(report(&mut recorder, 9_000), RouteReport::default());
+}
+
+#[test]
+fn answers_of_the_former_release_do_not_count_for_the_new_one() {
+    let mut recorder = start_watching();
+    for (now, worker, answers) in [
+        (5_000, 1, vec![answer(500, 1, None)]),
+        (5_100, 2, vec![answer(500, 1, None)]),
+        (5_400, 2, vec![answer(500, 1, None)]),
+        (
+            6_000,
+            2,
+            vec![answer(200, 1, None), answer(500, 2_000, None)],
+        ),
+        (
+            9_000,
+            2,
+            vec![answer(500, 1, Some(3_000)), answer(200, 1, Some(7_000))],
+        ),
+    ] {
+        recorder.record(sample(worker, &answers), Timestamp(now));
+    }
+    let routes = report(&mut recorder, 9_000);
+    let series = &routes.watches[KEY].listed[&1].series;
+    assert_eq!(
+        series.since(Timestamp(5_000)),
+        RouteCounts::of(2, 200, Some(1))
+    );
+    assert_eq!(series.since(Timestamp(0)).server_errors, 2);
+
+    assert_eq!(recorder.pace(Timestamp(36_000)), Pace::Compared);
+    assert!(recorder.update_report(Timestamp(36_000)));
+    assert!(!recorder.update_report(Timestamp(38_000)));
+}
+
+#[test]
+fn answers_from_an_outage_of_the_database_are_left_out() {
+    let mut recorder = start_watching();
+    for (now, is_down, answers) in [
+        (2_000, false, answer(200, 1, None)),
+        (9_000, false, answer(500, 1, None)),
+        (10_000, true, answer(500, 1, None)),
+        (12_000, true, answer(500, 1, None)),
+        (13_000, false, answer(500, 1, Some(11_000))),
+        (14_000, false, answer(200, 1, None)),
+    ] {
+        let outage = is_down.then(|| Failure::new(Code::DATABASE_UNREACHABLE, "down"));
+        recorder.note_outage(outage, Timestamp(now));
+        recorder.record(sample(1, &[answers]), Timestamp(now));
+    }
+    let all = report(&mut recorder, 14_000).all;
+    assert_eq!(all.since(Timestamp(0)), RouteCounts::of(2, 200, Some(1)));
+}

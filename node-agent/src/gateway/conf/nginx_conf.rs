@@ -2,6 +2,8 @@
 //! single directives.
 #![deny(clippy::disallowed_methods)]
 
+pub mod includes;
+
 use std::ops::Range;
 
 /// A simple directive, or the head of a block.
@@ -21,6 +23,30 @@ impl Directive {
     pub fn first(&self) -> &str {
         self.args.first().map_or("", String::as_str)
     }
+
+    pub fn is_in(&self, block: &str) -> bool {
+        self.context.iter().any(|name| name == block)
+    }
+}
+
+/// Resolves the backslashes in an argument, as nginx does.
+pub fn unescape(argument: &str) -> String {
+    let mut text = String::new();
+    let mut chars = argument.chars();
+    while let Some(next) = chars.next() {
+        if next != '\\' {
+            text.push(next);
+            continue;
+        }
+        match chars.next() {
+            Some('t') => text.push('\t'),
+            Some('r') => text.push('\r'),
+            Some('n') => text.push('\n'),
+            Some(quoted @ ('"' | '\'' | '\\')) => text.push(quoted),
+            other => text.extend([next].into_iter().chain(other)),
+        }
+    }
+    text
 }
 
 /// The directives of `text` in order. Syntax errors are left for nginx to report.

@@ -1,6 +1,7 @@
 //! Follows a log file across rotations, like `tail -F`.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
@@ -8,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::gateway::process::{ProcessTree, supervised};
+use crate::gateway::process::ProcessTree;
+use crate::gateway::process::supervised::{self, Stream};
 use crate::guarded::{self, Place};
 
 /// The device and the inode of a file.
@@ -85,6 +87,20 @@ impl LogFile {
             .map(|cursor| cursor.id)
     }
 
+    /// Whether the log is readable, and nginx's `master` has it open.
+    pub fn is_written_by(&self, master: i32) -> bool {
+        let descriptors = fs::read_dir(format!("/proc/{master}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let open: BTreeSet<_> = descriptors
+            .filter_map(|descriptor| file_id(&descriptor.path()))
+            .collect();
+        // Without the right to see the master's files, trust the settings.
+        supervised::is_copy(&self.path)
+            || self.ids().any(|id| open.is_empty() || open.contains(&id))
+    }
+
     /// The next whole lines, at most `limit` bytes of each file.
     pub fn read(&mut self, limit: u64) -> Vec<u8> {
         let mut text = Vec::new();
@@ -141,6 +157,21 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
         Ok(place) if place.has_foreign_link() => Some(place.real_path()),
         _ => Some(path),
     }
+}
+
+/// As [`locate`], for the Kong with this `master`. The path is empty if there is no such file.
+///
+/// Opening `/dev/stdout` would give the agent its own stream. Kong's is read from the copy that
+/// `kctl node-agent run` writes, or else through `/proc`.
+pub fn locate_for(master: i32, prefix: &Path, name: &str) -> PathBuf {
+    let (stream, descriptor) = match name {
+        "/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1" => (Stream::Output, 1),
+        "/dev/stderr" | "/dev/fd/2" | "/proc/self/fd/2" | "stderr" => (Stream::Error, 2),
+        _ => return locate(prefix, name).unwrap_or_default(),
+    };
+    stream
+        .copy_path()
+        .unwrap_or_else(|| format!("/proc/{master}/fd/{descriptor}").into())
 }
 
 /// Identifies the file at `path`. Follows links.

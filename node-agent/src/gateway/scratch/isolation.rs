@@ -10,18 +10,16 @@
 //! A *scratch Kong* is a second Kong in a temporary prefix, which tests a change before the running
 //! Kong gets it.
 
-use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use kctl_conf_editor::dialect::Dialect;
 
 use super::listeners::Entrance;
+use crate::gateway::conf::nginx_conf::includes::{MAX_DEPTH, expand_glob};
 use crate::gateway::conf::nginx_conf::{self, Directive};
 use crate::gateway::conf::rendered::{self, MAIN};
 use crate::rights::Rights;
 
-/// Depth to which includes are followed. It also ends a cycle.
-const MAX_DEPTH: usize = 8;
 /// Endings of the directives whose first argument is a file that nginx reads.
 const FILE_DIRECTIVES: [&str; 7] = [
     "include",
@@ -72,37 +70,6 @@ pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
 
 fn read(path: &Path) -> String {
     String::from_utf8_lossy(&Rights::own().read(path).unwrap_or_default()).into_owned()
-}
-
-/// The files that a path with `*` and `?` in it names, in order.
-fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
-    let mut found = vec![PathBuf::new()];
-    for part in pattern {
-        let mask = part.as_encoded_bytes();
-        if !mask.iter().any(|byte| b"*?".contains(byte)) {
-            found.iter_mut().for_each(|path| path.push(part));
-            continue;
-        }
-        let entries = found.iter().flat_map(fs::read_dir).flatten().flatten();
-        let is_match = |name: &[u8]| !name.starts_with(b".") && matches_glob(mask, name);
-        found = entries
-            .filter(|entry| is_match(entry.file_name().as_encoded_bytes()))
-            .map(|entry| entry.path())
-            .collect();
-    }
-    found.retain(|path| path.is_file());
-    found.sort();
-    found
-}
-
-fn matches_glob(mask: &[u8], name: &[u8]) -> bool {
-    match (mask, name) {
-        ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| matches_glob(rest, &name[at..])),
-        ([wanted, mask @ ..], [byte, name @ ..]) => {
-            (wanted == byte || *wanted == b'?') && matches_glob(mask, name)
-        }
-        _ => mask.is_empty() && name.is_empty(),
-    }
 }
 
 /// Rewrites the configuration that is rendered in the prefix `scratch` as one text that writes only
@@ -304,6 +271,8 @@ fn has_path_or_address(directive: &Directive) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::gateway::scratch::listeners::Listeners;
     use crate::gateway::scratch::secret::Secret;

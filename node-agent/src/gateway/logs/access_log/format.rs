@@ -1,0 +1,212 @@
+//! Reads what a line of the access log says about its request, by the log's `log_format`.
+
+use super::pattern::{Pattern, Values};
+use super::values::{Escape, parse_last_status, parse_millis, parse_number, split_request_line};
+use super::variables::{Slot, Syntax, split_format};
+use crate::gateway::conf::nginx_conf::{self, Directive};
+use crate::gateway::logs::entry;
+
+/// The format that nginx defines itself.
+pub(super) const COMBINED: &str = "combined";
+/// Its beginning. The rest has nothing that kctl reads.
+const COMBINED_BEGINNING: &str = r#"$remote_addr - $remote_user [$time_local] "$request" $status"#;
+/// Most variables of a format. Matching takes a stack frame for each.
+const MAX_VARIABLES: usize = 256;
+/// `$uri` has this in place of the client's path once nginx has turned to Kong's error page.
+const ERROR_PAGE: &[u8] = b"/kong_error_handler";
+
+/// What the lines of a format tell about a request, besides its status.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fields {
+    pub path: bool,
+    pub method: bool,
+    pub host: bool,
+    pub request_time: bool,
+    pub upstream_status: bool,
+    pub time: bool,
+}
+
+/// What a line says about its request. A value that is missing or ambiguous is `None`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Response<'a> {
+    pub status: u16,
+    /// The status of the last upstream that was tried.
+    pub upstream_status: Option<u16>,
+    pub request_time_ms: Option<u32>,
+    /// When the request ended, as the log has it.
+    pub time: Option<&'a [u8]>,
+    pub method: Option<&'a [u8]>,
+    /// As the client sent it: percent-encoded, and perhaps with a query.
+    pub target: Option<&'a [u8]>,
+    pub host: Option<&'a [u8]>,
+    pub server_name: Option<&'a [u8]>,
+    pub server_port: Option<u16>,
+}
+
+/// A parsed `log_format`.
+#[derive(Clone, Debug)]
+pub struct Format {
+    pub fields: Fields,
+    pub has_status: bool,
+    /// A format with line breaks writes several lines for each request.
+    pub lines_per_request: usize,
+    /// Assumes nothing about a client's text. Only this pattern decides on statuses and times.
+    any_request: Pattern,
+    /// Finds the method, target and host where they stand unquoted beside other text.
+    usual_request: Pattern,
+    target_source: TargetSource,
+    escape: Escape,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TargetSource {
+    RequestLine,
+    Target,
+    DecodedPath,
+}
+
+impl Format {
+    /// Finds the format `name` among nginx's directives.
+    pub(crate) fn find(name: &str, directives: &[Directive]) -> Option<Self> {
+        if name == COMBINED {
+            let mut format = Self::parse(COMBINED_BEGINNING, Escape::Default)?;
+            format.any_request.allow_any_end();
+            return Some(format);
+        }
+
+        // The directive is `log_format NAME [escape=MODE] 'TEXT' 'MORE TEXT'…;`.
+        let definition = directives.iter().find(|directive| {
+            directive.name == "log_format"
+                && directive.first() == name
+                && !directive.is_in("stream")
+        })?;
+        let (escape, first_text) = match definition.args.get(1)?.as_str() {
+            "escape=default" => (Escape::Default, 2),
+            "escape=json" => (Escape::Json, 2),
+            "escape=none" => (Escape::None, 2),
+            _ => (Escape::Default, 1),
+        };
+        let text: String = definition.args[first_text..]
+            .iter()
+            .map(|part| close_last_variable(nginx_conf::unescape(part)))
+            .collect();
+        Self::parse(text.trim_matches('\n'), escape)
+    }
+
+    fn parse(text: &str, escape: Escape) -> Option<Self> {
+        let (beginning, variables) = split_format(text);
+        if variables.len() > MAX_VARIABLES {
+            return None;
+        }
+        let find = |slot| {
+            variables
+                .iter()
+                .find(|variable| variable.slot == Some(slot))
+        };
+        let has = |slot| find(slot).is_some();
+        let target_source = match find(Slot::Target).map(|variable| variable.name.as_str()) {
+            Some("request") => TargetSource::RequestLine,
+            Some("request_uri") => TargetSource::Target,
+            _ => TargetSource::DecodedPath,
+        };
+        Some(Self {
+            fields: Fields {
+                path: has(Slot::Target),
+                method: has(Slot::Method) || target_source == TargetSource::RequestLine,
+                host: has(Slot::Host),
+                request_time: has(Slot::RequestTime),
+                upstream_status: has(Slot::UpstreamStatus),
+                time: has(Slot::Time),
+            },
+            has_status: has(Slot::Status),
+            lines_per_request: text.lines().count(),
+            any_request: Pattern::new(beginning, &variables, escape, Syntax::of_any_request),
+            usual_request: Pattern::new(beginning, &variables, escape, Syntax::of_usual_request),
+            target_source,
+            escape,
+        })
+    }
+
+    /// Returns `None` if the line has another format, or no unambiguous status. `buffer` takes a
+    /// target that has escapes.
+    pub fn read<'a>(&self, line: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<Response<'a>> {
+        // The error log may be the same file.
+        if entry::begins_with_time(line) && entry::Entry::parse(&entry::decode(line)).is_some() {
+            return None;
+        }
+        let values = self.split(line)?;
+        // nginx writes a hyphen, or nothing, for a variable without a value.
+        let get = |slot: Slot| values[slot as usize].filter(|value| !matches!(value, [] | [b'-']));
+
+        let (method, target) = match (self.target_source, get(Slot::Target)) {
+            (TargetSource::RequestLine, request) => request.and_then(split_request_line).unzip(),
+            (TargetSource::DecodedPath, Some(ERROR_PAGE)) => (None, None),
+            (_, target) => (get(Slot::Method), target),
+        };
+        let request_time_ms = get(Slot::RequestTime).and_then(parse_millis);
+        Some(Response {
+            status: parse_number(get(Slot::Status)?)?,
+            upstream_status: get(Slot::UpstreamStatus).and_then(parse_last_status),
+            request_time_ms: request_time_ms.and_then(|ms| ms.try_into().ok()),
+            time: get(Slot::Time),
+            method,
+            target: target.map(|target| self.restore_target(target, buffer)),
+            host: get(Slot::Host),
+            server_name: get(Slot::ServerName),
+            server_port: get(Slot::ServerPort).and_then(parse_number),
+        })
+    }
+
+    fn split<'a>(&self, line: &'a [u8]) -> Option<Values<'a>> {
+        let mut values = self.any_request.split(line)?;
+        let needs_method = self.fields.method && self.target_source != TargetSource::RequestLine;
+        let wanted = [
+            (Slot::Target as usize, self.fields.path),
+            (Slot::Host as usize, self.fields.host),
+            (Slot::Method as usize, needs_method),
+        ];
+        if wanted
+            .iter()
+            .any(|&(slot, is_wanted)| is_wanted && values[slot].is_none())
+            && let Some(usual) = self.usual_request.split(line)
+        {
+            for (slot, _) in wanted {
+                values[slot] = values[slot].or(usual[slot]);
+            }
+        }
+        Some(values)
+    }
+
+    /// Resolves the log's escapes. In a decoded path, it encodes what has a meaning in a target.
+    fn restore_target<'a>(&self, mut text: &'a [u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
+        let is_decoded = self.target_source == TargetSource::DecodedPath;
+        let first_change = if is_decoded {
+            memchr::memchr3(b'\\', b'%', b'?', text)
+        } else {
+            memchr::memchr(b'\\', text)
+        };
+        if first_change.is_none() {
+            return text;
+        }
+        buffer.clear();
+        while let Some((byte, rest)) = self.escape.split_first(text) {
+            match byte {
+                b'%' if is_decoded => buffer.extend(b"%25"),
+                b'?' if is_decoded => buffer.extend(b"%3F"),
+                _ => buffer.push(byte),
+            }
+            text = rest;
+        }
+        buffer
+    }
+}
+
+/// Puts braces around a variable at the end of `part`, so that the next part cannot extend its name.
+fn close_last_variable(part: String) -> String {
+    match part.rsplit_once('$') {
+        Some((before, name)) if name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') => {
+            format!("{before}${{{name}}}")
+        }
+        _ => part,
+    }
+}

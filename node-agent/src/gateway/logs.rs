@@ -1,6 +1,6 @@
 //! Reads what Kong writes: its access log, its error logs, and the messages of its commands.
 
-pub(crate) mod access_log;
+pub mod access_log;
 pub mod entry;
 pub mod error_log;
 pub mod kong_messages;

@@ -3,15 +3,19 @@
 //! Each test writes a log line as nginx would, with client text that imitates entries and
 //! separators. The readers must conclude the same as for a line with harmless text.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::time::Timestamp;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::access_log::Formats;
+use super::access_log::{Format, TimeParser};
 use super::error_log::{Crash, LoggedError};
 use super::{entry, error_log, uncaught};
+use crate::gateway::conf::nginx_conf;
 
 /// The pid of nginx's master in all entries. Its worker has the pid 8.
 const MASTER: i32 = 7;
@@ -213,11 +217,22 @@ const AMBIGUOUS_FORMATS: &[(&str, &str)] = &[
     ("none", r#""$request" $status "$http_user_agent""#),
 ];
 
-fn formats((escape, format): (&str, &str)) -> Formats {
-    Formats::of(
-        Some("mine"),
-        &[format!("log_format mine escape={escape} '{format}';")],
-    )
+static PARSED_FORMATS: LazyLock<BTreeMap<String, Format>> = LazyLock::new(|| {
+    let parse = |&(escape, format): &(&str, &str)| {
+        let conf = nginx_conf::parse(&format!("log_format mine escape={escape} '{format}';"));
+        (format.to_owned(), Format::find("mine", &conf).unwrap())
+    };
+    FORMATS.iter().chain(AMBIGUOUS_FORMATS).map(parse).collect()
+});
+
+/// The status and the time of a line.
+fn read_access((_, format): (&str, &str), line: &[u8]) -> Option<(u16, Option<Timestamp>)> {
+    let mut buffer = Vec::new();
+    let response = PARSED_FORMATS[format].read(line, &mut buffer)?;
+    let period = response
+        .time
+        .and_then(|time| TimeParser::default().parse(time));
+    Some((response.status, period.map(|period| period.earliest)))
 }
 
 /// The access log line of a request that got 200. `sent` fills the variables that a client
@@ -280,10 +295,11 @@ proptest! {
         // It is never taken for a line of the access log, which may be the same file.
         let first_line = entry.split(|byte| *byte == b'\n').next().unwrap();
         for format in FORMATS.iter().chain(AMBIGUOUS_FORMATS) {
-            prop_assert_eq!(formats(*format).read(first_line), None);
+            prop_assert_eq!(read_access(*format, first_line), None);
         }
+        let combined = Format::find("combined", &[]).unwrap();
         for line in entry.split(|byte| *byte == b'\n') {
-            prop_assert_eq!(Formats::of(None, &[]).read(line), None);
+            prop_assert!(combined.read(line, &mut Vec::new()).is_none());
         }
     }
 
@@ -326,9 +342,8 @@ proptest! {
         sent in [client_text(), client_text(), client_text()],
     ) {
         let line = access_line(format, &sent);
-        prop_assert_eq!(formats(format).read(&line).map(|answer| answer.status), Some(*b"200"));
         // Every line is dated 7 seconds after the epoch.
-        prop_assert_eq!(formats(format).time_of(&line), Some(Timestamp(7_000)));
+        prop_assert_eq!(read_access(format, &line), Some((200, Some(Timestamp(7_000)))));
     }
 
     #[test]
@@ -336,7 +351,7 @@ proptest! {
         format in select(AMBIGUOUS_FORMATS),
         sent in [client_text(), client_text(), client_text()],
     ) {
-        let answer = formats(format).read(&access_line(format, &sent));
-        prop_assert!(answer.is_none_or(|answer| answer.status == *b"200"));
+        let answer = read_access(format, &access_line(format, &sent));
+        prop_assert!(answer.is_none_or(|(status, _)| status == 200));
     }
 }

@@ -15,7 +15,7 @@ mod metrics;
 mod page;
 mod request;
 mod root;
-mod scrape;
+pub(super) mod scrape;
 mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -49,6 +49,7 @@ pub use database::LastOutage;
 pub use hybrid::DataPlane;
 pub use metrics::{ServerGauges, requests_sent};
 pub use root::Root;
+pub use scrape::ResponseCounters;
 
 /// Tells the agent's requests from those of clients in a log that has both. Clients cannot guess
 /// it, and it is the same for all agents and commands on this machine.

@@ -3,11 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kctl_shared::spec::Failure;
-use kctl_shared::timeline::Counts;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 
-use super::scrape::Scrape;
+use super::scrape::{ResponseCounters, Scrape};
 use super::{AdminApi, read_body, status_failure};
 
 /// Largest `/metrics` answer that is read, in bytes. It is parsed as a stream and never held in
@@ -53,7 +52,7 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`]; `ADMIN_API_BAD_ANSWER` where the plugin is not loaded.
-    pub async fn scrape_responses(&self) -> Result<Option<Counts>, Failure> {
+    pub async fn scrape_responses(&self) -> Result<Option<ResponseCounters>, Failure> {
         let path = "/metrics";
         let response = self.send_with_retries(Method::GET, path, None).await?;
         if response.status() != StatusCode::OK {

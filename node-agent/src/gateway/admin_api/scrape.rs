@@ -3,12 +3,23 @@
 //!
 //! The plugin `prometheus` counts what it is configured for: since Kong 3.0
 //! `kong_http_requests_total` (with `status_code_metrics`), before it `kong_http_status`. No Kong
-//! has both. Both name the code in a label.
+//! has both. Both name the code and the route in labels. Since 3.0, `latency_metrics` adds a
+//! histogram of times.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::timeline::Counts;
+mod counters;
 
-const COUNTERS: [&[u8]; 2] = [b"kong_http_requests_total{", b"kong_http_status{"];
+use counters::Counter;
+pub use counters::ResponseCounters;
+
+const TIME_BUCKET: &[u8] = b"kong_request_latency_ms_bucket{";
+const TIME_SUM: &[u8] = b"kong_request_latency_ms_sum{";
+const COUNTERS: [&[u8]; 4] = [
+    b"kong_http_requests_total{",
+    b"kong_http_status{",
+    TIME_BUCKET,
+    TIME_SUM,
+];
 /// Every version also has this metric, even before the first request.
 const MARKER_METRIC: &[u8] = b"kong_nginx_metric_errors_total";
 /// Longest line that is read, in bytes: many times the length of the names of service, route and
@@ -23,14 +34,14 @@ pub struct Scrape {
     line: Vec<u8>,
     /// Whether to skip the rest of the present line, because it is irrelevant or too long.
     is_skipping: bool,
-    counts: Option<Counts>,
+    counts: Option<ResponseCounters>,
     /// Whether the plugin `prometheus` answers. Then a counter that is missing is zero.
     has_marker: bool,
 }
 
 impl Scrape {
     pub fn feed(&mut self, mut bytes: &[u8]) {
-        while let Some(at) = bytes.iter().position(|b| *b == b'\n') {
+        while let Some(at) = memchr::memchr(b'\n', bytes) {
             self.extend_line(&bytes[..at]);
             self.end_line();
             bytes = &bytes[at + 1..];
@@ -40,9 +51,10 @@ impl Scrape {
 
     /// The sums; `None` if this Kong has no such counters. A counter without any requests yet is
     /// zero.
-    pub fn end(mut self) -> Option<Counts> {
+    pub fn end(mut self) -> Option<ResponseCounters> {
         self.end_line();
-        self.counts.or(self.has_marker.then(Counts::default))
+        self.counts
+            .or(self.has_marker.then(ResponseCounters::default))
     }
 
     fn extend_line(&mut self, bytes: &[u8]) {
@@ -58,11 +70,11 @@ impl Scrape {
     fn end_line(&mut self) {
         self.has_marker |= !self.is_skipping && self.line.starts_with(MARKER_METRIC);
         if !self.is_skipping
-            && let Some((status_class, count)) = parse_counter(&self.line)
+            && let Some((route, counter, count)) = parse_counter(&self.line)
         {
             self.counts
                 .get_or_insert_default()
-                .add_answers(status_class.unwrap_or_default(), count);
+                .add(route, counter, count);
         }
         self.line.clear();
         self.is_skipping = false;
@@ -77,28 +89,56 @@ fn may_be_relevant(start: &[u8]) -> bool {
         .any(|name| start.starts_with(name) || name.starts_with(start))
 }
 
-/// Parses a line such as `kong_http_status{route="r",code="503"} 7`. Returns the first ASCII digit
-/// of the label `code`, if there is one, and the value.
-fn parse_counter(line: &[u8]) -> Option<(Option<u8>, u64)> {
-    let mut rest = COUNTERS
-        .into_iter()
-        .find_map(|name| line.strip_prefix(name))?;
-    let mut status_class = None;
+/// The labels that are read. Their values have no escapes.
+#[derive(Default)]
+struct Labels<'a> {
+    route: &'a str,
+    code: &'a str,
+    source: &'a str,
+    bound: &'a str,
+}
+
+/// Parses a line such as `kong_http_status{route="r",code="503"} 7`. Returns its route, what it
+/// counts, and its value.
+fn parse_counter(line: &[u8]) -> Option<(&str, Counter, u64)> {
+    let name = COUNTERS.into_iter().find(|name| line.starts_with(name))?;
+    let (labels, value) = parse_labels(&line[name.len()..])?;
+    let counter = match name {
+        // Kong reads its counters one by one, so this fits the other buckets better than `_count`.
+        TIME_BUCKET if labels.bound == "+Inf" => Counter::Timed,
+        TIME_BUCKET => Counter::Within(parse_count(labels.bound.as_bytes())?),
+        TIME_SUM => Counter::TimeSum,
+        _ => Counter::Responses {
+            status: labels.code.parse().unwrap_or_default(),
+            is_from_upstream: labels.source == "service",
+        },
+    };
+    Some((labels.route, counter, parse_count(value)?))
+}
+
+/// Returns the labels, and the text after their closing brace.
+fn parse_labels(mut rest: &[u8]) -> Option<(Labels<'_>, &[u8])> {
+    let mut labels = Labels::default();
     // Each round consumes one label, `name="value"`, with the comma before it.
     loop {
         rest = rest.strip_prefix(b",").unwrap_or(rest);
         if let Some(after_labels) = rest.strip_prefix(b"}") {
-            return Some((status_class, parse_count(after_labels)?));
+            return Some((labels, after_labels));
         }
 
         let at = rest.iter().position(|b| *b == b'=')?;
         let (name, [b'=', b'"', after @ ..]) = rest.split_at(at) else {
             return None;
         };
-        if name == b"code" {
-            status_class = after.first().copied();
-        }
         rest = after_quote(after)?;
+        let label = match name {
+            b"route" => &mut labels.route,
+            b"code" => &mut labels.code,
+            b"source" => &mut labels.source,
+            b"le" => &mut labels.bound,
+            _ => continue,
+        };
+        *label = str::from_utf8(&after[..after.len() - rest.len() - 1]).unwrap_or_default();
     }
 }
 

@@ -355,6 +355,7 @@ async fn incomplete_counters_are_errors() {
         let api = fake_api(move |_| text.clone()).await;
         let answers = api.scrape_responses().await;
         let answers = answers
+            .map(|counters| counters.map(|counters| counters.sum()))
             .map(|counts| counts.map(|counts| (counts.answers(), counts.server_errors)))
             .map_err(|failure| failure.code);
         assert_eq!(answers, expected.map_err(Code::parse));

@@ -159,6 +159,9 @@ pub fn starts_workers(entry: &Entry<'_>) -> bool {
     entry.process_message() == Some("start worker processes")
 }
 
+/// The statuses with which Kong answers for an upstream that failed.
+pub(crate) const GATEWAY_ERRORS: [u16; 3] = [502, 503, 504];
+
 /// Whether nginx or Kong's balancer says in the entry that an upstream failed.
 pub(crate) fn blames_upstream(entry: &Entry<'_>) -> bool {
     if entry.level != Level::Error || !entry.is_about_request() {

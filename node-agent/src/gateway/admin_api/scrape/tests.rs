@@ -1,5 +1,6 @@
 //! Tests the parser of `/metrics` with real bodies, whole and in pieces, and with malformed ones.
 
+use kctl_shared::timeline::Counts;
 use proptest::prelude::*;
 
 use super::*;
@@ -37,13 +38,15 @@ kong_latency_bucket{service="s1",route="r1",type="kong",le="00001.0"} 4
 const TOTALS_SINCE_3: (u64, u64) = (3 + 12 + 4 + 1, 3 + 4 + 1);
 const TOTALS_BEFORE_3: (u64, u64) = (7 + 2, 2);
 
+fn sum(scrape: Scrape) -> Option<Counts> {
+    scrape.end().map(|counters| counters.sum())
+}
+
 /// The number of all responses in a body, and of those with 5xx.
 fn count_responses(text: &str) -> Option<(u64, u64)> {
     let mut scrape = Scrape::default();
     scrape.feed(text.as_bytes());
-    scrape
-        .end()
-        .map(|answers| (answers.answers(), answers.server_errors))
+    sum(scrape).map(|answers| (answers.answers(), answers.server_errors))
 }
 
 #[test]
@@ -109,8 +112,9 @@ fn endless_lines_are_not_buffered() {
     }
     scrape.feed(b"\",code=\"500\"} 3\nkong_http_status{code=\"500\"} 2\n");
     assert_eq!(
-        scrape.end(),
+        sum(scrape),
         Some(Counts {
+            requests: 2,
             server_errors: 2,
             ..Counts::default()
         })
@@ -137,7 +141,7 @@ proptest! {
             scrape.feed(&text.as_bytes()[piece[0]..piece[1]]);
         }
 
-        let totals = scrape.end().map(|counts| (counts.answers(), counts.server_errors));
+        let totals = sum(scrape).map(|counts| (counts.answers(), counts.server_errors));
         prop_assert_eq!(totals, Some(expected));
     }
 
@@ -149,7 +153,7 @@ proptest! {
         let mut scrape = Scrape::default();
         scrape.feed(line.as_bytes());
         scrape.feed(&bytes);
-        prop_assert!(scrape.end().is_none_or(|counts| counts.server_errors <= counts.answers()));
+        prop_assert!(sum(scrape).is_none_or(|counts| counts.server_errors <= counts.answers()));
     }
 }
 
@@ -161,10 +165,6 @@ fn counters_without_requests_yet_are_zero() {
         text.as_bytes()
             .chunks(piece)
             .for_each(|bytes| scrape.feed(bytes));
-        assert_eq!(
-            scrape.end(),
-            Some(Counts::default()),
-            "in pieces of {piece}"
-        );
+        assert_eq!(sum(scrape), Some(Counts::default()), "in pieces of {piece}");
     }
 }

@@ -1,0 +1,49 @@
+//! Counts the requests of a node whose access log is buffered.
+//!
+//! Lines arrive in bursts, which would spoil the estimate of latency. nginx's counter is steady,
+//! but it also rises for health checks of Kong's APIs. So the counter gives the number, and the
+//! lines show whether the proxy has traffic at all.
+#![deny(clippy::disallowed_methods)]
+
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::WATCH_MS;
+
+/// The lines of counted requests are overdue this long after the log's `flush=`.
+const GRACE_MS: u64 = 2_000;
+/// On a quiet node, a rise of the counter up to this waits for its lines.
+const MAX_HEALTH_CHECKS: u64 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct RequestCounter {
+    pub last_line_at: Timestamp,
+    /// The first and the latest rise of the counter since it last paused.
+    rising_since: Timestamp,
+    last_rise_at: Timestamp,
+    /// Requests that were left out, and count once their lines come.
+    withheld: u64,
+}
+
+impl RequestCounter {
+    /// The clients' requests in a sample in which the counter rose by `counted`.
+    pub fn count(&mut self, counted: u64, lines: u64, delay_ms: u64, now: Timestamp) -> u64 {
+        let overdue_ms = delay_ms.saturating_add(GRACE_MS);
+        if counted > 0 {
+            if now.since(self.last_rise_at) > overdue_ms {
+                self.rising_since = now;
+            }
+            self.last_rise_at = now;
+        }
+        if lines > 0 {
+            self.last_line_at = now;
+            return counted + std::mem::take(&mut self.withheld).min(lines);
+        }
+
+        let has_traffic = now.since(self.last_line_at) <= overdue_ms.saturating_add(WATCH_MS);
+        let may_begin = counted > MAX_HEALTH_CHECKS && now.since(self.rising_since) <= overdue_ms;
+        if has_traffic || may_begin {
+            return counted;
+        }
+        self.withheld += counted;
+        0
+    }
+}

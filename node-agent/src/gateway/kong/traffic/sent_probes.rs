@@ -1,0 +1,62 @@
+//! Recognises the agent's probes in the access log, so that they count for no route.
+//!
+//! A probe has no mark, because Kong and the upstream must get it as its author wrote it. So the
+//! first line with its target, and with its status once that is known, stands for it.
+#![deny(clippy::disallowed_methods)]
+
+use kctl_shared::time::Timestamp;
+
+use crate::gateway::logs::access_log::{Period, Response};
+
+/// A probe without a line is forgotten after its timeout and the longest usual `flush=`.
+const KEPT_MS: u64 = 20_000;
+
+#[derive(Debug, Default)]
+pub(super) struct SentProbes(Vec<SentProbe>);
+
+#[derive(Debug)]
+struct SentProbe {
+    target: String,
+    status: Option<u16>,
+    sent_at: Timestamp,
+}
+
+impl SentProbes {
+    /// Call it before sending: the line may be read before the answer is.
+    pub fn announce(&mut self, target: &str, now: Timestamp) {
+        self.0.push(SentProbe {
+            target: target.to_owned(),
+            status: None,
+            sent_at: now,
+        });
+    }
+
+    pub fn note_status(&mut self, target: &str, status: u16) {
+        let mut unanswered = self.0.iter_mut().filter(|probe| probe.status.is_none());
+        if let Some(probe) = unanswered.rfind(|probe| probe.target == target) {
+            probe.status = Some(status);
+        }
+    }
+
+    pub fn expire(&mut self, now: Timestamp) {
+        self.0
+            .retain(|probe| now.0.abs_diff(probe.sent_at.0) < KEPT_MS);
+    }
+
+    /// Whether a probe explains the response. Each probe explains one.
+    pub fn claim(&mut self, response: &Response<'_>, period: Option<Period>) -> bool {
+        let index = self.0.iter().position(|probe| {
+            // A format may lack the query.
+            let has_target = |target: &[u8]| {
+                matches!(
+                    probe.target.as_bytes().strip_prefix(target),
+                    Some([] | [b'?', ..])
+                )
+            };
+            response.target.is_none_or(has_target)
+                && probe.status.is_none_or(|status| status == response.status)
+                && period.is_none_or(|period| period.latest >= probe.sent_at)
+        });
+        index.map(|index| self.0.remove(index)).is_some()
+    }
+}

@@ -1,0 +1,105 @@
+//! Matches gateway errors (502 to 504) with the failures of upstreams in the error log.
+//!
+//! nginx logs a failure at once, and once for each retry. The response may come much later, from a
+//! buffered log or from metrics. So failures wait for it, by route: the surplus from one route's
+//! retries must not excuse a plugin's 503 on another.
+#![deny(clippy::disallowed_methods)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::routes::RouteKey;
+use kctl_shared::time::Timestamp;
+
+use super::batch::Batch;
+
+/// Even an unbuffered response may be one sample behind its failure.
+const MIN_WAIT_MS: u64 = 1_000;
+/// A failure whose retry succeeded never gets its response.
+const MAX_WAIT_MS: u64 = 300_000;
+
+/// The number of failures on each route.
+pub(super) type FailureCounts = BTreeMap<Option<RouteKey>, u32>;
+
+/// Failures without a response. Each waits for one to two times the delay of the source.
+#[derive(Debug, Default)]
+pub(super) struct UpstreamFailures {
+    /// The older generation first.
+    generations: [Generation; 2],
+    rotated_at: Timestamp,
+}
+
+#[derive(Debug, Default)]
+struct Generation {
+    unmatched: FailureCounts,
+    /// The routes whose failures have shown in their own responses.
+    confirmed: BTreeSet<Option<RouteKey>>,
+}
+
+impl UpstreamFailures {
+    /// Adds the new `failures`, and blames an upstream for one gateway error each. Without a
+    /// complete error log they are `None`, and an upstream may have caused any gateway error.
+    pub fn explain(&mut self, batches: &mut [Batch], failures: Option<&FailureCounts>) {
+        let Some(failures) = failures else {
+            for batch in batches {
+                batch.blame_upstream(u32::MAX);
+            }
+            return;
+        };
+        for (route, count) in failures {
+            let unmatched = self.generations[1].unmatched.entry(*route).or_default();
+            *unmatched = unmatched.saturating_add(*count);
+        }
+        for batch in batches
+            .iter_mut()
+            .filter(|batch| batch.counts.server_errors > 0)
+        {
+            self.match_own_route(batch);
+        }
+        for batch in batches.iter_mut().filter(|batch| batch.gateway_errors > 0) {
+            self.match_other_routes(batch);
+        }
+    }
+
+    /// Forgets the failures whose responses should have come from a source with this delay.
+    pub fn expire(&mut self, delay_ms: u64, now: Timestamp) {
+        if now.0.abs_diff(self.rotated_at.0) >= delay_ms.min(MAX_WAIT_MS) + MIN_WAIT_MS {
+            self.generations[0] = std::mem::take(&mut self.generations[1]);
+            self.rotated_at = now;
+        }
+    }
+
+    fn match_own_route(&mut self, batch: &mut Batch) {
+        for generation in &mut self.generations {
+            if let Some(unmatched) = generation.unmatched.get_mut(&batch.route) {
+                *unmatched -= batch.blame_upstream(*unmatched);
+                if batch.route.is_some() && batch.counts.upstream_errors > 0 {
+                    generation.confirmed.insert(batch.route);
+                }
+            }
+        }
+    }
+
+    /// The two logs show different parts of a request, so they may disagree about its route.
+    fn match_other_routes(&mut self, batch: &mut Batch) {
+        let [older, newer] = &mut self.generations;
+        for (route, unmatched) in older.unmatched.iter_mut().chain(&mut newer.unmatched) {
+            let is_confirmed = older.confirmed.contains(route) || newer.confirmed.contains(route);
+            if batch.route.is_none() || !is_confirmed {
+                *unmatched -= batch.blame_upstream(*unmatched);
+            }
+            if batch.gateway_errors == 0 {
+                return;
+            }
+        }
+    }
+}
+
+/// The request line and the header `Host` in the context of an entry of the error log.
+pub(super) fn parse_context(context: &str) -> Option<(&str, Option<&str>)> {
+    let (_, rest) = context.split_once(", request: \"")?;
+    let (request, rest) = rest.split_once('"')?;
+    let host = rest
+        .split_once(", host: \"")
+        .and_then(|(_, rest)| rest.split('"').next());
+    Some((request, host))
+}

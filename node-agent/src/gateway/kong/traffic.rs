@@ -2,36 +2,53 @@
 //!
 //! | Source | Gives | Module |
 //! |---|---|---|
-//! | The access log | Responses by status | `responses` |
+//! | The access log | Responses by route and status | `responses` |
 //! | The error logs | Lua errors, crashes and failures of upstreams | `sampler` |
 //! | Both logs, in the first sample | The minutes before the agent started | `history` |
-//! | `/status` and `/metrics` | Requests in flight; responses, without an access log | `gauges` |
+//! | `/status` and `/metrics` | Requests in flight; what the access log lacks | `gauges` |
 //! | `/proc` | The workers and their memory | this one |
+//!
+//! `sources` decides which of them counts the requests and responses.
 //!
 //! `self.sampler` remembers how far the logs were read. `self.gauges` collects the readings of
 //! Kong's APIs between two samples. `prepared` has the settings from the last `kong prepare`.
 
+mod batch;
 pub(super) mod gauges;
+mod handover;
 mod history;
 mod log_files;
+mod metrics;
 mod probe;
+mod reloads;
+mod request_counter;
 mod responses;
+pub(super) mod routes;
 mod sampler;
+mod sent_probes;
+mod silence;
+mod sources;
+mod upstreams;
+mod witness;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use kctl_shared::probe::Probe;
+use kctl_shared::routes::{RouteKey, RouteWatches};
 use kctl_shared::spec::{Failure, KongRole};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::BlindSpots;
 use tokio::time::Instant;
 
 pub(super) use self::sampler::Sampler;
 use self::sampler::{WorkerSet, list_modules};
 use super::Kong;
+use crate::gateway::admin_api::listen::{Listener, Server};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation;
 use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::{Pace, Traffic, TrafficSample};
+use crate::gateway::{Pace, RouteSets, Traffic, TrafficSample};
 
 #[async_trait]
 impl Traffic for Kong {
@@ -55,11 +72,10 @@ impl Traffic for Kong {
         let is_first_sample = sampler.worker_set.is_none();
         self.follow_workers(sampler, &prepared, &tree);
         if is_first_sample {
-            sample.history = Some(self.read_history(sampler, &prepared, &tree));
+            sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
         }
-        sampler.read_into(&mut sample, &prepared, tree.master.pid);
-        // The count of requests is complete if there is an access log, or no proxy to count for.
-        sample.is_counted = sampler.access_log.is_some() || !has_proxy(&prepared);
+        let master = tree.master.pid;
+        let mut inputs = sampler.read_into(&mut sample, &prepared, master, &mut self.routes.lock());
 
         self.add_workers(&mut sample, tree);
         // Crashes of the workers that the last reload replaced say nothing about the present ones.
@@ -71,14 +87,43 @@ impl Traffic for Kong {
             sampler.crashed_at = Some(Instant::now());
         }
 
-        // Add the readings of the APIs. They supply the count of requests if the logs do not.
         let mut readings = self.gauges.lock();
-        readings.has_access_log = sample.is_counted;
         if !sample.crashes.is_empty() {
             readings.on_worker_died();
         }
         readings.drain_into(&mut sample);
+        inputs.counted = readings.take_requests();
+        inputs.scrape = readings.scrape.take();
+        let witness = witness::System {
+            master,
+            log: sampler.access_log.as_ref(),
+        };
+        readings.demand = sampler.sources.combine(
+            inputs,
+            &*self.routes.lock(),
+            &witness,
+            &mut sample,
+            Timestamp::now(),
+        );
+
+        // Without a proxy, no request is missing.
+        sample.is_counted |= !has_proxy(&prepared);
+        if matches!(prepared.listener(Server::Proxy), Listener::Off) {
+            sample.blind_spots = BlindSpots::default();
+        }
         Some(sample)
+    }
+
+    async fn read_routes_for_history(&self) {
+        self.read_routes_if_log_is_recent().await;
+    }
+
+    async fn refresh_routes(&self, watches: &RouteWatches) {
+        self.read_routes_if_due(watches).await;
+    }
+
+    fn select_routes(&self, watches: &RouteWatches) -> RouteSets {
+        self.routes.lock().select(watches)
     }
 
     fn database_outage(&self) -> Option<Failure> {
@@ -170,6 +215,20 @@ impl Kong {
             .copied()
             .filter_map(process::private_memory)
             .sum();
+    }
+}
+
+impl sources::RouteLookup for routes::Routes {
+    fn find_by_label(&self, label: &str) -> Option<RouteKey> {
+        self.find_by_label(label)
+    }
+
+    fn match_by_host(&self) -> bool {
+        self.match_by_host()
+    }
+
+    fn list_groups(&self) -> handover::Groups {
+        self.list_groups()
     }
 }
 

@@ -1,23 +1,26 @@
-//! Asks Kong's APIs for what its logs lack: the requests in flight and, without an access log, the
-//! number and status of its responses.
+//! Asks Kong's APIs for what its logs lack: the requests in flight, the number of requests, and the
+//! counters of the `prometheus` plugin.
 //!
 //! A *reading* is one request for `/status`. nginx's figures include requests that are not from
 //! clients: the agent's, and one that each worker keeps open to Kong's event broker. So the lowest
 //! number in flight so far is taken as the *idle level*, and subtracted. The time that a reading
 //! takes is reported too, because it shows workers that hang.
 //!
-//! A *scrape* is one request for `/metrics`, which only a node without an access log needs. Both
+//! A *scrape* is one request for `/metrics`, made only if the access log lacks something. Both
 //! accumulate in [`Readings`] until the next traffic sample takes them out.
 
 use std::time::Duration;
 
+use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 use tokio::time::Instant;
 
 use super::has_proxy;
+use super::metrics::Scrape;
 use crate::gateway::admin_api::{self, AdminApi, ServerGauges};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
+use crate::gateway::logs::access_log::Period;
 use crate::gateway::process::ProcessId;
 use crate::gateway::{Pace, TrafficSample};
 
@@ -43,18 +46,38 @@ const NOTABLE_WAIT: Duration = Duration::from_millis(250);
 /// Workers that take longer for `/status` may hang.
 const STALL_THRESHOLD: Duration = Duration::from_millis(750);
 
+/// What the access log leaves to Kong's APIs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Demand {
+    /// A new request would show in the log at once.
+    pub log_shows_traffic: bool,
+    pub scraping: Scraping,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Scraping {
+    #[default]
+    Never,
+    Seldom,
+    OftenInChange,
+    Often,
+}
+
 /// The results since the last sample, and the baselines that the next reading is compared with.
 #[derive(Debug, Default)]
 pub(crate) struct Readings {
-    /// The access log has the requests and their status.
-    pub has_access_log: bool,
+    pub(super) demand: Demand,
+    /// The scrape since the last sample.
+    pub(super) scrape: Option<Scrape>,
     /// The latest moment at which Kong had kept a reading waiting for long.
     pub stalled_at: Option<Instant>,
     /// When the present workers last left the simplest request unanswered.
     pub hung_at: Option<Instant>,
 
-    /// The requests, responses and waiting time since the last sample.
+    /// The readings and their waiting time since the last sample.
     counts: Counts,
+    /// The rise of nginx's request counter since the last sample.
+    requests: u64,
     least_in_flight: Option<u64>,
     reading_began_at: Option<Instant>,
     /// While a reading is in progress: the start of the wait that no sample has counted yet.
@@ -72,16 +95,15 @@ pub(crate) struct Readings {
     /// nginx's request counter minus the agent's own requests, at the last increase that was
     /// counted. The next reading is compared with this value.
     reported_total: Option<u64>,
-    last_scrape: Option<Scrape>,
+    last_scrape: Option<ScrapeCost>,
 }
 
-/// One request for `/metrics`.
+/// Decides when the next scrape is due.
 #[derive(Clone, Copy, Debug)]
-struct Scrape {
+struct ScrapeCost {
     started_at: Instant,
     duration: Duration,
-    /// Kong's totals of responses; `None` if the request failed or found none.
-    counters: Option<Counts>,
+    has_counters: bool,
 }
 
 impl Readings {
@@ -120,14 +142,19 @@ impl Readings {
         self.old_workers = sample.draining.len() as u64;
         sample.counts += std::mem::take(&mut self.counts);
         sample.least_in_flight = self.least_in_flight.take();
-        sample.is_counted |= self.reported_total.is_some();
+    }
+
+    /// The requests of others since the last call, on all listeners; `None` without a reading.
+    pub fn take_requests(&mut self) -> Option<u64> {
+        let requests = std::mem::take(&mut self.requests);
+        self.reported_total.is_some().then_some(requests)
     }
 
     /// Readings are spaced out only on a node without traffic whose access log would show new
     /// requests.
     fn is_reading_due(&self, pace: Pace) -> bool {
         pace != Pace::Idle
-            || !self.has_access_log
+            || !self.demand.log_shows_traffic
             || self
                 .reading_began_at
                 .is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
@@ -201,7 +228,7 @@ impl Readings {
         keep_minimum(&mut self.least_in_flight, in_flight);
     }
 
-    /// Counts the requests of clients since the last reading, unless the access log has them.
+    /// Counts the requests of others since the last reading.
     fn count_requests(&mut self, nginx_total: u64) {
         // nginx counts the agent's requests too. The two counters started at different times, so
         // their difference may wrap, and only its change has a meaning.
@@ -213,39 +240,33 @@ impl Readings {
         // An increase that may be noise is left to add up with the next reading.
         if increase > REQUEST_COUNT_TOLERANCE {
             self.reported_total = Some(total);
-            if !self.has_access_log {
-                self.counts.requests += increase;
-            }
+            self.requests += increase;
         }
     }
 
     fn is_scrape_due(&self, pace: Pace) -> bool {
-        if self.has_access_log {
-            return false;
-        }
+        let is_urgent = match self.demand.scraping {
+            Scraping::Never => return false,
+            Scraping::Seldom if pace == Pace::Idle => return self.last_scrape.is_none(),
+            Scraping::Seldom => false,
+            Scraping::OftenInChange => is_during_change(pace),
+            Scraping::Often => true,
+        };
         let Some(last) = self.last_scrape else {
             return true;
         };
-        // From this pace on, the node was just changed or is compared with nodes that were.
-        let is_during_change = pace >= Pace::Compared;
-        let interval = if is_during_change && last.counters.is_some() {
+        let interval = if is_urgent && last.has_counters {
             METRICS_INTERVAL_IN_CHANGE
         } else {
             METRICS_INTERVAL
         };
         last.started_at.elapsed() >= interval.max(last.duration * METRICS_PAUSE_FACTOR)
     }
+}
 
-    /// Counts the responses since the previous scrape.
-    fn record_scrape(&mut self, scrape: Scrape) {
-        let previous = self
-            .last_scrape
-            .replace(scrape)
-            .and_then(|last| last.counters);
-        if let (Some(previous), Some(current)) = (previous, scrape.counters) {
-            self.counts += current.zip(previous, u64::saturating_sub);
-        }
-    }
+/// Whether the node was just changed, or is compared with nodes that were.
+fn is_during_change(pace: Pace) -> bool {
+    pace >= Pace::Compared
 }
 
 fn keep_minimum(minimum: &mut Option<u64>, value: u64) {
@@ -278,7 +299,6 @@ impl Kong {
         }
     }
 
-    /// Without an access log, the counters of the `prometheus` plugin have the status of answers.
     async fn read_metrics(&self, prepared: &KongEnv, api: &AdminApi, pace: Pace) {
         let is_due = self.gauges.lock().is_scrape_due(pace);
         if !is_due || !has_prometheus_plugin(prepared) {
@@ -286,11 +306,21 @@ impl Kong {
         }
 
         let started_at = Instant::now();
+        let earliest = Timestamp::now();
         let counters = api.scrape_responses().await.ok().flatten();
-        self.gauges.lock().record_scrape(Scrape {
+        let mut readings = self.gauges.lock();
+        readings.last_scrape = Some(ScrapeCost {
             started_at,
             duration: started_at.elapsed(),
+            has_counters: counters.is_some(),
+        });
+        readings.scrape = Some(Scrape {
+            period: Period {
+                earliest,
+                latest: Timestamp::now(),
+            },
             counters,
+            is_during_change: is_during_change(pace),
         });
     }
 }

@@ -1,25 +1,23 @@
 //! Reads the responses and errors from before the agent's start out of Kong's logs, so that a
 //! change right after that start has a baseline to be compared with.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
-use super::log_files::{lines, read_chunks};
-use super::responses::AccessLog;
+use super::log_files::read_chunks;
+use super::responses::{AccessLog, Age, Lines, MAX_AGE_MS};
 use super::{Sampler, has_proxy};
-use crate::gateway::LogHistory;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 use crate::gateway::logs::entry;
 use crate::gateway::logs::log_file::LogFile;
 use crate::gateway::logs::uncaught::{self, Module, UncaughtError};
 use crate::gateway::process::{self, ProcessTree};
-
-/// Older requests say nothing about the present.
-const HISTORY_MS: u64 = 600_000;
+use crate::gateway::{LogHistory, TrafficSample};
 
 impl Kong {
     /// Whether Kong's logs show the traffic from before the agent's start. Assumes so until the
@@ -30,16 +28,37 @@ impl Kong {
         sampler.has_history || awaits_first_sample
     }
 
-    /// Reads the logs up to their ends.
+    /// Reads the logs up to their ends, and adds their responses to the answers of `sample`.
     pub(super) fn read_history(
         &self,
         sampler: &mut Sampler,
         prepared: &KongEnv,
         tree: &ProcessTree,
+        sample: &mut TrafficSample,
     ) -> LogHistory {
-        let answers = sampler.access_log.as_mut().and_then(read_responses);
+        let mut lines =
+            sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.routes.lock());
+        lines.batches.retain(|batch| batch.period.is_some());
+        // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
+        // Past lines are not compared with that log, so blame the upstream for all.
+        for batch in &mut lines.batches {
+            batch.blame_upstream(u32::MAX);
+        }
+        let answers = sum_by_second(&lines);
         // A Kong without a proxy listener has no traffic that could be missing.
-        sampler.has_history = answers.is_some() || !has_proxy(prepared);
+        sampler.has_history = !has_proxy(prepared)
+            || sampler
+                .access_log
+                .as_ref()
+                .is_some_and(|log| shows_the_past(log, &lines));
+
+        let started = tree.serving().map(|worker| worker.started).min();
+        let last_line = lines.batches.last().and_then(|batch| batch.period);
+        sampler.sources.begin(
+            process::time_of(started.unwrap_or(tree.master.started)),
+            last_line.map(|period| period.latest),
+        );
+        sampler.sources.add_answers(lines.batches, sample);
 
         let mut errors = Vec::new();
         for log in &mut sampler.error_logs {
@@ -52,7 +71,7 @@ impl Kong {
             .last_reload_ticks(tree)
             .map(process::time_of);
         LogHistory {
-            answers: answers.unwrap_or_default(),
+            answers,
             errors,
             reloaded_at,
         }
@@ -97,35 +116,11 @@ fn read_errors(
         .collect()
 }
 
-/// Counts the responses of each second. Returns `None` if the log has recent lines without a time.
-fn read_responses(AccessLog { file, reader }: &mut AccessLog) -> Option<Vec<(Timestamp, Counts)>> {
-    let window_start = Timestamp::now().minus_ms(HISTORY_MS);
-    let mut seconds: Vec<(Timestamp, Counts)> = Vec::new();
-    let mut has_lines = false;
-    let mut has_times = false;
-    read_chunks(file, |text| {
-        for line in lines(text) {
-            let time = reader.formats.time_of(line);
-            has_lines = true;
-            has_times |= time.is_some();
-            let Some(time) = time.filter(|time| *time >= window_start) else {
-                continue;
-            };
-
-            // Only the error log could tell whether an upstream caused a gateway error (502 to
-            // 504). Past lines are not compared with that log, so blame the upstream for all.
-            let mut counts = Counts::default();
-            let gateway_errors = reader.count_line(line, &mut counts);
-            counts.upstream_errors += gateway_errors;
-            add_to_second(&mut seconds, time, counts);
-        }
-    });
-
-    let format_lacks_times = has_lines && !has_times;
-    if format_lacks_times && written_at(file) >= window_start {
-        return None;
-    }
-    Some(seconds)
+/// Whether the log has every recent request, with its time.
+fn shows_the_past(log: &AccessLog, lines: &Lines) -> bool {
+    let is_idle =
+        lines.responses == 0 || Timestamp::now().since(written_at(&log.file)) > MAX_AGE_MS;
+    log.chosen.describe_status_gap().is_none() && (log.chosen.fields.time || is_idle)
 }
 
 fn written_at(log: &LogFile) -> Timestamp {
@@ -136,12 +131,23 @@ fn written_at(log: &LogFile) -> Timestamp {
     Timestamp::now().minus_ms(age.map_or(0, kctl_shared::time::millis))
 }
 
-/// Adds the `counts` of one log line to the list of seconds. A line that is out of order counts
-/// toward the latest second.
-fn add_to_second(seconds: &mut Vec<(Timestamp, Counts)>, time: Timestamp, counts: Counts) {
-    match seconds.last_mut() {
-        Some((latest_second, total)) if *latest_second >= time => *total += counts,
-        _ if counts.requests > 0 => seconds.push((time, counts)),
-        _ => {}
+fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {
+    let responses = lines
+        .batches
+        .iter()
+        .filter_map(|batch| Some((batch.period?.earliest, Counts::from(batch.counts))));
+    let sessions = lines.sessions.iter().map(|(&time, &requests)| {
+        (
+            time,
+            Counts {
+                requests,
+                ..Counts::default()
+            },
+        )
+    });
+    let mut seconds = BTreeMap::<Timestamp, Counts>::new();
+    for (time, counts) in responses.chain(sessions) {
+        *seconds.entry(time.minus_ms(time.0 % 1_000)).or_default() += counts;
     }
+    seconds.into_iter().collect()
 }

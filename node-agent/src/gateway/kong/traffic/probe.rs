@@ -2,6 +2,7 @@
 
 use kctl_net::http;
 use kctl_shared::probe::Probe;
+use kctl_shared::time::Timestamp;
 use reqwest::Method;
 
 use crate::gateway::admin_api::listen::{Endpoint, Listener, Server};
@@ -46,8 +47,16 @@ impl Kong {
             request = request.header(name, value);
         }
 
+        self.sampler
+            .lock()
+            .probes
+            .announce(&probe.path, Timestamp::now());
         match request.send().await {
-            Ok(response) => Ok(response.status().as_u16()),
+            Ok(response) => {
+                let status = response.status().as_u16();
+                self.sampler.lock().probes.note_status(&probe.path, status);
+                Ok(status)
+            }
             Err(error) => Err(proxy
                 .explain_certificate_error(&error)
                 .unwrap_or_else(|| http::failure_reason(&error.without_url()))),

@@ -1,83 +1,242 @@
-//! Counts the proxy's responses by their status, from the lines of its access log.
-//!
-//! A *gateway error* is a 502, 503 or 504 for which the line names no upstream. Either Kong
-//! answered for an upstream that failed, or a plugin sent it. Only the error log can tell which, so
-//! gateway errors are returned separately.
+//! Counts the proxy's responses by route and status, from the lines of its access log.
 
-use std::path::Path;
+use std::collections::{BTreeMap, HashMap};
 
-use kctl_shared::timeline::Counts;
+use kctl_shared::routes::{RouteCounts, RouteKey};
+use kctl_shared::time::Timestamp;
 use memchr::memmem::Finder;
 
-use super::log_files::{lines, read_chunks};
+use super::batch::Batch;
+use super::log_files::{Sharing, lines, read_chunks};
+use super::sent_probes::SentProbes;
 use crate::gateway::admin_api::USER_AGENT;
-use crate::gateway::logs::access_log::Formats;
+use crate::gateway::logs::access_log::{API_SERVERS, ChosenLog, Period, Response, TimeParser};
+use crate::gateway::logs::error_log::GATEWAY_ERRORS;
 use crate::gateway::logs::log_file::LogFile;
-use crate::guarded;
 
-const GATEWAY_ERRORS: [[u8; 3]; 3] = [*b"502", *b"503", *b"504"];
+/// Older requests say nothing about the present.
+pub(super) const MAX_AGE_MS: u64 = 600_000;
+/// Most batches with a route in one sample. Further lines count only for the node.
+const MAX_BATCHES: usize = 50_000;
+/// The times of the requests in a batch differ by less than this. So their mean tells whether they
+/// began before a reload.
+const TIME_STEP_MS: u32 = 250;
+/// What monitors ask Kong's APIs for.
+const MONITORED_PATHS: [&[u8]; 3] = [b"/status", b"/status/ready", b"/metrics"];
+
+/// Finds the route of a method, a host and a target. It also gets the status.
+pub(super) type Attribute<'a> =
+    dyn FnMut(Option<&[u8]>, Option<&[u8]>, &[u8], u16) -> Option<RouteKey> + 'a;
 
 #[derive(Debug)]
 pub(super) struct AccessLog {
     pub file: LogFile,
-    pub reader: LineReader,
+    pub chosen: ChosenLog,
+    sharing: Sharing,
+    /// The first lines of a request, in a format that has several.
+    unfinished: Vec<u8>,
+}
+
+/// What is new in the log.
+#[derive(Debug, Default)]
+pub(super) struct Lines {
+    /// The responses to clients, oldest first.
+    pub batches: Vec<Batch>,
+    pub probes: RouteCounts,
+    /// The number of all responses, with probes and outdated lines.
+    pub responses: u64,
+    /// Other lines, if only the proxy writes to the file. Each is a request or a stream session.
+    pub unreadable: u64,
+    /// Those of `unreadable` that have a recent time, by their second.
+    pub sessions: BTreeMap<Timestamp, u64>,
+}
+
+/// Whether the times of lines matter.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Age {
+    /// They were written since the last sample.
+    Fresh,
+    /// They were written at any time up to this one.
+    Before(Timestamp),
 }
 
 impl AccessLog {
-    /// Adds the new lines to `counts`. Returns the number of gateway errors among them.
-    pub fn count_new_lines(&mut self, counts: &mut Counts) -> u64 {
-        let mut gateway_errors = 0;
+    pub fn new(file: LogFile, chosen: ChosenLog, sharing: Sharing) -> Self {
+        Self {
+            file,
+            chosen,
+            sharing,
+            unfinished: Vec::new(),
+        }
+    }
+
+    pub fn read(
+        &mut self,
+        age: Age,
+        probes: &mut SentProbes,
+        attribute: &mut Attribute<'_>,
+    ) -> Lines {
+        let mut counter = Counter {
+            log: &self.chosen,
+            sharing: self.sharing,
+            age,
+            probes,
+            attribute,
+            own_user_agent: Finder::new(USER_AGENT.as_str()),
+            times: TimeParser::default(),
+            positions: HashMap::new(),
+            lines: Lines::default(),
+        };
+        let mut buffer = Vec::new();
         read_chunks(&mut self.file, |text| {
             for line in lines(text) {
-                gateway_errors += self.reader.count_line(line, counts);
+                if self.chosen.format.lines_per_request > 1 {
+                    counter.count_part(line, &mut self.unfinished, &mut buffer);
+                } else if !counter.count(line, &mut buffer) {
+                    counter.count_unreadable(line);
+                }
             }
         });
-        gateway_errors
+        let mut lines = counter.lines;
+        lines.batches.sort_unstable_by_key(|batch| batch.period);
+        lines
     }
 }
 
-#[derive(Debug)]
-pub(super) struct LineReader {
-    pub formats: Formats,
-    /// Kong's APIs or its errors are logged to the same file, as is usual in containers.
-    is_shared: bool,
-    /// Finds the agent's own requests.
+struct Counter<'a, 'f> {
+    log: &'a ChosenLog,
+    sharing: Sharing,
+    age: Age,
+    probes: &'a mut SentProbes,
+    attribute: &'a mut Attribute<'f>,
+    /// Finds the agent's requests to Kong's APIs.
     own_user_agent: Finder<'static>,
+    times: TimeParser,
+    /// The index of each batch in `lines`, by its route, the beginning of its period and its step
+    /// of time.
+    positions: HashMap<(Option<RouteKey>, Option<Timestamp>, u32), usize>,
+    lines: Lines,
 }
 
-impl LineReader {
-    /// Looks up the log's format in nginx's configuration in `prefix`.
-    pub fn new(prefix: &Path, format_name: Option<&str>, is_shared: bool) -> Self {
-        let confs = ["nginx-kong.conf", "nginx.conf"]
-            .map(|name| guarded::read_to_string(prefix.join(name)).unwrap_or_default());
-        Self {
-            formats: Formats::of(format_name, &confs),
-            is_shared,
-            own_user_agent: Finder::new(USER_AGENT.as_str()),
+impl Counter<'_, '_> {
+    /// Collects the lines of one request in `unfinished`, and counts it with its last line.
+    fn count_part(&mut self, line: &[u8], unfinished: &mut Vec<u8>, buffer: &mut Vec<u8>) {
+        unfinished.extend_from_slice(line);
+        let line_count = memchr::memchr_iter(b'\n', unfinished).count() + 1;
+        if line_count == self.log.format.lines_per_request {
+            if self.count(unfinished, buffer) {
+                unfinished.clear();
+                return;
+            }
+            if let Some(first_end) = memchr::memchr(b'\n', unfinished) {
+                unfinished.drain(..=first_end);
+            }
+        }
+        unfinished.push(b'\n');
+    }
+
+    /// Returns whether the line has the log's format.
+    fn count(&mut self, line: &[u8], buffer: &mut Vec<u8>) -> bool {
+        let Some(response) = self.log.format.read(line, buffer) else {
+            return false;
+        };
+        if self.sharing != Sharing::Exclusive && self.is_from_api(line, &response) {
+            return true;
+        }
+        self.lines.responses += 1;
+        let period = self.parse_time(response.time);
+        let mut counts = RouteCounts::of(1, response.status, response.request_time_ms);
+        if self.probes.claim(&response, period) {
+            self.lines.probes += counts;
+            return true;
+        }
+        if period.is_some_and(|period| self.is_outdated(period)) {
+            return true;
+        }
+
+        if matches!(response.upstream_status, Some(500..600)) {
+            counts.upstream_errors = counts.server_errors;
+        }
+        let route = self.find_route(&response);
+        let step = response.request_time_ms.unwrap_or_default() / TIME_STEP_MS;
+        let batch = self.find_batch(route, period, step);
+        batch.counts += counts;
+        if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
+            batch.gateway_errors += 1;
+        }
+        true
+    }
+
+    fn count_unreadable(&mut self, line: &[u8]) {
+        if self.sharing != Sharing::Exclusive || line.is_empty() {
+            return;
+        }
+        self.lines.unreadable += 1;
+        // Kong logs stream sessions to the same file, with the time in brackets.
+        let time = line.split(|byte| matches!(byte, b'[' | b']')).nth(1);
+        if let Some(period) = self.parse_time(time)
+            && !self.is_outdated(period)
+        {
+            *self.lines.sessions.entry(period.earliest).or_default() += 1;
         }
     }
 
-    /// Adds one line to `counts`. Returns 1 for a gateway error, and otherwise 0.
-    pub fn count_line(&self, line: &[u8], counts: &mut Counts) -> u64 {
-        if self.is_shared && self.own_user_agent.find(line).is_some() {
-            return 0;
+    fn is_from_api(&self, line: &[u8], response: &Response<'_>) -> bool {
+        let is_api_name = |name: &[u8]| API_SERVERS.iter().any(|api| api.as_bytes() == name);
+        response.server_name.is_some_and(is_api_name)
+            || response
+                .server_port
+                .is_some_and(|port| self.log.api_ports.contains(&port))
+            || self.own_user_agent.find(line).is_some()
+    }
+
+    fn find_route(&mut self, response: &Response<'_>) -> Option<RouteKey> {
+        let target = response.target?;
+        let names_server = response.server_name.is_some() || response.server_port.is_some();
+        if self.sharing == Sharing::SameFormat && !names_server && MONITORED_PATHS.contains(&target)
+        {
+            return None;
         }
-        let Some(response) = self.formats.read(line) else {
-            // If only the proxy writes to the file, even a line without a status is a request.
-            if !self.is_shared {
-                counts.requests += 1;
-            }
-            return 0;
+        (self.attribute)(response.method, response.host, target, response.status)
+    }
+
+    fn parse_time(&mut self, time: Option<&[u8]>) -> Option<Period> {
+        let Age::Before(now) = self.age else {
+            return None;
         };
+        let period = self.times.parse(time?)?;
+        Some(Period {
+            earliest: period.earliest.min(now),
+            latest: period.latest.min(now),
+        })
+    }
 
-        let status_class = response.status[0];
-        counts.requests += 1;
-        counts.add_answers(status_class, 1);
+    fn is_outdated(&self, period: Period) -> bool {
+        matches!(self.age, Age::Before(now) if now.since(period.latest) > MAX_AGE_MS)
+    }
 
-        let was_proxied = response.was_proxied == Some(true);
-        if was_proxied && status_class == b'5' {
-            counts.upstream_errors += 1;
+    fn find_batch(
+        &mut self,
+        mut route: Option<RouteKey>,
+        period: Option<Period>,
+        step: u32,
+    ) -> &mut Batch {
+        let batches = &mut self.lines.batches;
+        let earliest = period.map(|period| period.earliest);
+        if batches.len() >= MAX_BATCHES && !self.positions.contains_key(&(route, earliest, step)) {
+            route = None;
         }
-        u64::from(!was_proxied && GATEWAY_ERRORS.contains(&response.status))
+        let index = *self
+            .positions
+            .entry((route, earliest, step))
+            .or_insert_with(|| {
+                batches.push(Batch {
+                    route,
+                    period,
+                    ..Batch::default()
+                });
+                batches.len() - 1
+            });
+        &mut batches[index]
     }
 }

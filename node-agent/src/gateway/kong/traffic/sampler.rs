@@ -11,15 +11,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kctl_shared::name::PluginName;
+use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
 
 use super::has_proxy;
-use super::log_files::{CHUNK_BYTES, LogPaths, is_written, read_chunks};
-use super::responses::{AccessLog, LineReader};
+use super::log_files::{CHUNK_BYTES, Sharing, name_error_logs, read_chunks};
+use super::responses::{AccessLog, Age, Lines};
+use super::routes::Routes;
+use super::sent_probes::SentProbes;
+use super::sources::{Inputs, Sources};
+use super::upstreams::{self, FailureCounts};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::resolve;
-use crate::gateway::logs::log_file::{FileId, LogFile};
+use crate::gateway::logs::access_log::{self, Fields, NoLog};
+use crate::gateway::logs::log_file::{self, FileId, LogFile};
 use crate::gateway::logs::uncaught::{self, Module};
 use crate::gateway::logs::{entry, error_log};
 use crate::gateway::process::{self, ProcessId, plugin_servers};
@@ -40,6 +46,8 @@ pub(crate) struct Sampler {
     pub(super) worker_set: Option<WorkerSet>,
     pub(super) error_logs: Vec<LogFile>,
     pub(super) access_log: Option<AccessLog>,
+    pub(super) probes: SentProbes,
+    pub(super) sources: Sources,
     /// The Lua files of kctl's plugins, to attribute errors to them.
     pub(super) modules: Vec<Module>,
     /// The access log showed whether Kong had traffic before the first sample.
@@ -47,8 +55,6 @@ pub(crate) struct Sampler {
     /// The files of the first error log when the master was last seen to have one of them open.
     verified_log_files: Option<Vec<FileId>>,
     servers: Vec<WatchedServer>,
-    /// Failures of upstreams in the last sample whose responses may still appear in the access log.
-    unmatched_upstream_failures: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -67,18 +73,19 @@ struct WatchedServer {
 
 #[derive(Default)]
 struct ErrorLogTotals {
-    upstream_failures: u64,
+    upstream_failures: FailureCounts,
     skipped_bytes: u64,
 }
 
 impl Sampler {
-    /// Opens the logs that `prepared` names. Logs that are already open keep their position.
+    /// Opens Kong's logs. Logs that are already open keep their position.
     pub(super) fn open_logs(&mut self, prefix: &Path, prepared: &KongEnv, master: i32) {
-        let paths = LogPaths::new(prefix, prepared, master);
+        let locate = |name: &str| log_file::locate_for(master, prefix, name);
         let mut open_logs = self.take_open_logs();
 
-        self.error_logs = paths
-            .proxy_errors
+        let mut error_paths = Vec::from(name_error_logs(prepared).map(locate));
+        error_paths.dedup();
+        self.error_logs = error_paths
             .iter()
             .map(|path| reuse_or_open(&mut open_logs, path, CHUNK_BYTES))
             .collect();
@@ -87,20 +94,26 @@ impl Sampler {
         // Only the first sample reads earlier requests.
         let is_first_sample = self.worker_set.is_none();
         let history_bytes = if is_first_sample { CHUNK_BYTES } else { 0 };
-        let file = reuse_or_open(&mut open_logs, &paths.proxy_access, history_bytes);
 
-        // The setting is `PATH [FORMAT [OPTION…]]`. An option could delay or leave out lines.
-        let mut setting = prepared
-            .get("proxy_access_log")
-            .unwrap_or_default()
-            .split_whitespace();
-        let format_name = setting.nth(1);
-        let has_options = setting.next().is_some();
-        // nginx must have the file open, because a custom template may log elsewhere.
-        if has_proxy(prepared) && !has_options && is_written(&file, master) {
-            let reader = LineReader::new(prefix, format_name, paths.is_shared(&file));
-            self.access_log = Some(AccessLog { file, reader });
+        // An open log may still follow a rotated file that nginx writes to.
+        let is_readable = |name: &str| {
+            let path = locate(name);
+            let fresh = LogFile::near_end(&path, 0);
+            let mut logs = open_logs.iter().chain([&fresh]);
+            logs.any(|log| log.path() == path && log.is_written_by(master))
+        };
+        // A stream proxy logs its sessions to the same file by default, so it needs that log too.
+        let choice = if has_proxy(prepared) {
+            access_log::choose_readable(prefix, |key| prepared.get(key), is_readable)
+        } else {
+            Err(NoLog::NoProxy)
+        };
+        if let Ok(chosen) = &choice {
+            let file = reuse_or_open(&mut open_logs, &locate(&chosen.name), history_bytes);
+            let sharing = Sharing::of(&file, chosen, &self.error_logs, locate);
+            self.access_log = Some(AccessLog::new(file, chosen.clone(), sharing));
         }
+        self.sources.set_log(choice);
     }
 
     /// Removes all log files from the sampler, so that the caller can reuse or close them.
@@ -123,64 +136,71 @@ impl Sampler {
             .collect();
     }
 
-    /// Adds everything that is new in the logs, and new exits of servers, to `sample`.
+    /// Adds new errors, crashes and exits of servers to `sample`. Returns what the logs say about
+    /// responses.
     pub(super) fn read_into(
         &mut self,
         sample: &mut TrafficSample,
         prepared: &KongEnv,
         master: i32,
-    ) {
+        routes: &mut Routes,
+    ) -> Inputs {
+        let now = Timestamp::now();
+        let age = if self.sources.is_buffered() {
+            Age::Before(now)
+        } else {
+            Age::Fresh
+        };
+        self.probes.expire(now);
         // nginx logs an upstream's failure before the response. So if the error log is read second,
         // it has the failure behind every response that was read.
-        let gateway_errors = match &mut self.access_log {
-            Some(log) => log.count_new_lines(&mut sample.counts),
-            None => 0,
-        };
-        let totals = self.read_error_logs(prepared, master, sample);
+        let lines = self.read_access_log(age, routes);
+        let totals = self.read_error_logs(prepared, master, routes, sample);
         sample.exits = self.read_exits(prepared);
 
         sample.unreadable = self.find_error_log_problem(prepared, master);
         if sample.unreadable.is_none() && totals.skipped_bytes > 0 {
             sample.unreadable = Some("it grows too fast to read all of it".to_owned());
         }
-        self.attribute_to_upstreams(gateway_errors, totals.upstream_failures, sample);
+        Inputs {
+            lines,
+            failures: sample
+                .unreadable
+                .is_none()
+                .then_some(totals.upstream_failures),
+            ..Inputs::default()
+        }
     }
 
-    /// Counts one gateway error (502 to 504) as an upstream's for each failure that nginx logged.
-    fn attribute_to_upstreams(
-        &mut self,
-        gateway_errors: u64,
-        new_failures: u64,
-        sample: &mut TrafficSample,
-    ) {
-        if sample.unreadable.is_some() {
-            // Without a complete error log, an upstream may have caused any gateway error.
-            sample.counts.upstream_errors += gateway_errors;
-            self.unmatched_upstream_failures = new_failures;
-            return;
-        }
-
-        let failures = self.unmatched_upstream_failures + new_failures;
-        let matched = gateway_errors.min(failures);
-        sample.counts.upstream_errors += matched;
-        // The response to a new failure may reach the access log in the next sample. Older
-        // unmatched failures are forgotten.
-        self.unmatched_upstream_failures = new_failures.min(failures - matched);
+    pub(super) fn read_access_log(&mut self, age: Age, routes: &mut Routes) -> Lines {
+        let Some(log) = &mut self.access_log else {
+            return Lines::default();
+        };
+        log.read(
+            age,
+            &mut self.probes,
+            &mut |method, host, target, status| {
+                routes.attribute(method, host, target, Some(status))
+            },
+        )
     }
 
     fn read_error_logs(
         &mut self,
         prepared: &KongEnv,
         master: i32,
+        routes: &mut Routes,
         sample: &mut TrafficSample,
     ) -> ErrorLogTotals {
+        let fields = self.access_log.as_ref().map(|log| log.chosen.fields);
         let version = prepared.dialect.version;
         let mut totals = ErrorLogTotals::default();
         for log in &mut self.error_logs {
             totals.skipped_bytes += read_chunks(log, |text| {
                 for entry in &entry::entries(&entry::decode(text)) {
                     if error_log::blames_upstream(entry) {
-                        totals.upstream_failures += 1;
+                        let route = find_route_of_entry(entry, fields, routes);
+                        *totals.upstream_failures.entry(route).or_default() += 1;
                     } else if let Some(error) = uncaught::parse(entry, version, &self.modules) {
                         sample.errors.push(error);
                     } else {
@@ -233,7 +253,7 @@ impl Sampler {
         // Searching the master's open files is needed only after the log's files have changed.
         let log = self.error_logs.first()?;
         let files = Some(Vec::from_iter(log.ids()));
-        if self.verified_log_files == files || is_written(log, master) {
+        if self.verified_log_files == files || log.is_written_by(master) {
             self.verified_log_files = files;
             return None;
         }
@@ -241,6 +261,27 @@ impl Sampler {
         Some(format!(
             "proxy_error_log = {setting} is not a readable file that Kong writes to"
         ))
+    }
+}
+
+/// The route of the request in an entry of the error log. It uses only the `fields` that the access
+/// log has too, so that both logs give the same route.
+fn find_route_of_entry(
+    entry: &entry::Entry<'_>,
+    fields: Option<Fields>,
+    routes: &mut Routes,
+) -> Option<RouteKey> {
+    let (request, host) = upstreams::parse_context(entry.context)?;
+    let (method, target) = access_log::split_request_line(request.as_bytes())?;
+    let host = host.map(str::as_bytes);
+    match fields {
+        Some(fields) if fields.path => routes.attribute(
+            fields.method.then_some(method),
+            if fields.host { host } else { None },
+            target,
+            None,
+        ),
+        _ => routes.attribute(Some(method), host, target, None),
     }
 }
 

@@ -50,11 +50,13 @@ use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
+use kctl_shared::routes::{RouteCounts, RouteKey, RouteSet, RouteWatches};
 use kctl_shared::spec::{
     Entity, Failure, KongFacts, KongLibraries, LatePlane, PreflightCheck, Purpose, StepWord,
 };
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
+use kctl_shared::traffic::BlindSpots;
 use tokio_util::sync::CancellationToken;
 
 pub use crate::wanted::WantedPlugins;
@@ -202,7 +204,25 @@ pub struct TrafficSample {
     pub restarts: bool,
     /// How long workers may still use an entity after it has changed in the database.
     pub config_delay_ms: u64,
+    /// The responses of `counts` again, by route. The agent's own requests are left out.
+    pub answers: Vec<Answers>,
+    pub blind_spots: BlindSpots,
+    /// Requests are counted before their status is known.
+    pub are_statuses_delayed: bool,
 }
+
+/// Responses of one route.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Answers {
+    /// `None` if the route is unknown.
+    pub route: Option<RouteKey>,
+    pub counts: RouteCounts,
+    /// The earliest time at which they may have been sent, if that may be before the last sample.
+    pub sent_at: Option<Timestamp>,
+}
+
+/// The routes of each change, or why they are unknown, by the keys of [`RouteWatches`].
+pub type RouteSets = BTreeMap<String, Result<Arc<RouteSet>, String>>;
 
 /// An exit of the server of a release in Go.
 #[derive(Clone, Debug)]
@@ -464,6 +484,16 @@ pub trait Traffic: Send + Sync {
 
     /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
     fn sample_traffic(&self) -> Option<TrafficSample>;
+
+    /// Reads Kong's routes if the first sample will have recent requests from the log.
+    async fn read_routes_for_history(&self);
+
+    /// Reads Kong's routes if the last samples or `watches` call for it.
+    async fn refresh_routes(&self, watches: &RouteWatches);
+
+    /// The routes of those `watches` that [`Self::refresh_routes`] has looked up. It asks Kong
+    /// nothing.
+    fn select_routes(&self, watches: &RouteWatches) -> RouteSets;
 
     /// The outage of Kong's database that may make requests fail now. It asks Kong nothing.
     fn database_outage(&self) -> Option<Failure>;

@@ -29,9 +29,10 @@ pub mod time;
 pub use errors::{codes, fault};
 pub use identifiers::{certificate, digest, name, nonce, operation_id, signature, version};
 pub use presentation::{
-    attention, evidence, operation_log, plural, preview, reach, rehearsal_text, suggestion, word,
+    attention, blind_spots, evidence, operation_log, plural, preview, reach, rehearsal_text,
+    route_table, suggestion, word,
 };
 pub use protocol::{
     codec, convert, level, member_state, node_state, open_enum, operation, proto, saved_entities,
 };
-pub use spec::{configs, method, nginx, probe, rehearsal, timeline, traffic};
+pub use spec::{configs, method, nginx, probe, rehearsal, routes, statistics, timeline, traffic};

@@ -9,6 +9,7 @@
 //! - [`method`], [`nginx`]: how a release gets onto a node, and the nginx settings that it needs.
 //! - [`configs`]: work on the plugin configurations that kctl manages.
 //! - [`probe`], [`traffic`], [`timeline`]: test requests, and measurements of real traffic.
+//! - [`routes`], [`statistics`]: the traffic of each route, and whether it has changed.
 //! - [`rehearsal`]: the comparison of two releases before an upgrade.
 
 mod config_home;
@@ -22,8 +23,10 @@ pub mod nginx;
 pub mod probe;
 mod purpose;
 pub mod rehearsal;
+pub mod routes;
 mod runtime;
 mod shipped;
+pub mod statistics;
 mod status;
 mod step_word;
 pub mod timeline;

@@ -11,6 +11,7 @@
 //!   `..` means that the rest of the message is the value.
 
 mod rehearsal;
+mod routes;
 mod traffic;
 mod wire;
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
 use crate::name::PluginName;
+use crate::routes::RouteReport;
 use crate::spec::Grant;
 use crate::time::Timestamp;
 use crate::timeline::Timeline;
@@ -48,6 +49,28 @@ pub struct TrafficReport {
     /// in its database.
     #[serde(default)]
     pub config_delay_ms: u64,
+    /// `None` from agents before 0.4.0.
+    #[serde(default)]
+    pub routes: Option<RouteReport>,
+    #[serde(default)]
+    pub blind_spots: BlindSpots,
+    /// The agent counts a request before it learns the status, from a buffered log or from metrics.
+    #[serde(default)]
+    pub are_statuses_delayed: bool,
+}
+
+/// What the agent cannot see of requests. Each field has the cause, such as "the access log has no
+/// $request_time".
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlindSpots {
+    /// It sees no statuses, or may see them too late for a watch.
+    pub statuses: Option<String>,
+    /// It can attribute no request to a route.
+    pub paths: Option<String>,
+    /// It cannot tell some routes apart. Set only if routes of this Kong match by host.
+    pub hosts: Option<String>,
+    /// It does not know how long each request took.
+    pub times: Option<String>,
 }
 
 /// What happened on a node since it loaded a release for an operation.

@@ -11,7 +11,7 @@ use crate::probe::Probe;
 use crate::proto::{agent as pb, v1};
 use crate::time::Timestamp;
 use crate::timeline::{Counts, MAX_SLICES, Slice, Timeline};
-use crate::traffic::{LuaError, TrafficReport, Watch};
+use crate::traffic::{BlindSpots, LuaError, TrafficReport, Watch};
 
 impl TryFrom<&v1::Probe> for Probe {
     type Error = Fault;
@@ -63,7 +63,8 @@ entry!(WatchTask { plugin: PluginName, probes: Vec<Probe> });
 
 message! {
     TrafficReport {
-        busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms,
+        busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms, routes,
+        blind_spots, are_statuses_delayed,
     }
     to_wire(report) { until_ms: report.timeline.until.0, slices: report.timeline.slices.to_wire() }
     from_wire(proto) {
@@ -73,6 +74,13 @@ message! {
         },
     }
 }
+
+message!(BlindSpots {
+    statuses,
+    paths,
+    hosts,
+    times
+});
 
 /// Bounds the length of a timeline, however many slices the agent sent.
 fn newest_slices(slices: &[pb::Slice]) -> Vec<pb::Slice> {

@@ -1,0 +1,119 @@
+//! Converts the traffic of routes to protobuf and back. See [`super::wire`] for the macros.
+
+use super::wire::{Entry, Wire, entry, message};
+use crate::fault::Fault;
+use crate::proto::agent as pb;
+use crate::routes::{
+    MAX_LISTED_ROUTES, MAX_SPANS, RouteCounts, RouteKey, RouteLabel, RouteReport, RouteScope,
+    RouteSelector, RouteTraffic, RouteWatches, Series, Span, WatchedRoutes,
+};
+use crate::time::Timestamp;
+
+impl From<&RouteWatches> for pb::WatchRoutes {
+    fn from(watches: &RouteWatches) -> Self {
+        Self {
+            watches: watches.to_wire(),
+        }
+    }
+}
+
+impl TryFrom<pb::WatchRoutes> for RouteWatches {
+    type Error = Fault;
+
+    fn try_from(message: pb::WatchRoutes) -> Result<Self, Fault> {
+        Self::from_wire(message.watches)
+    }
+}
+
+message! {
+    RouteSelector { plugin, scopes }
+    to_wire(selector) { watch: String::new() }
+    from_wire(proto) {}
+}
+
+entry!(RouteSelector { watch: String, .. });
+
+message!(RouteScope {
+    route,
+    service,
+    is_partial
+});
+
+message!(RouteReport { all, watches });
+
+message! {
+    WatchedRoutes { unknown, route_count, total, omits_routes, omits_changes }
+    to_wire(routes) { watch: String::new(), listed: routes.listed.to_wire() }
+    from_wire(proto) {
+        listed: Wire::from_wire(Vec::from_iter(proto.listed.into_iter().take(MAX_LISTED_ROUTES)))?,
+    }
+}
+
+entry!(WatchedRoutes { watch: String, .. });
+
+message!(RouteLabel {
+    name,
+    is_ambiguous,
+    is_certain
+});
+
+message! {
+    RouteTraffic { label, series }
+    to_wire(route) { key: 0 }
+    from_wire(proto) {}
+}
+
+entry!(RouteTraffic { key: RouteKey, .. });
+
+impl Wire<Vec<pb::RouteSpan>> for Series {
+    fn to_wire(&self) -> Vec<pb::RouteSpan> {
+        self.spans.to_wire()
+    }
+
+    fn from_wire(mut spans: Vec<pb::RouteSpan>) -> Result<Self, Fault> {
+        spans.drain(..spans.len().saturating_sub(MAX_SPANS));
+        Ok(Self {
+            spans: Wire::from_wire(spans)?,
+        })
+    }
+}
+
+impl Wire<pb::RouteSpan> for Span {
+    fn to_wire(&self) -> pb::RouteSpan {
+        let counts = self.counts;
+        pb::RouteSpan {
+            first_ms: self.first.0,
+            length_ms: self.last.since(self.first),
+            successes: counts.successes,
+            client_errors: counts.client_errors,
+            denials: counts.denials,
+            server_errors: counts.server_errors,
+            upstream_errors: counts.upstream_errors,
+            timed: counts.timed,
+            time_ms: counts.time_ms,
+            slower: counts
+                .slower
+                .into_iter()
+                .take_while(|count| *count > 0)
+                .collect(),
+        }
+    }
+
+    fn from_wire(proto: pb::RouteSpan) -> Result<Self, Fault> {
+        let first = Timestamp(proto.first_ms);
+        Ok(Self {
+            first,
+            last: first.plus_ms(proto.length_ms),
+            counts: RouteCounts {
+                successes: proto.successes,
+                client_errors: proto.client_errors,
+                denials: proto.denials,
+                server_errors: proto.server_errors,
+                upstream_errors: proto.upstream_errors,
+                timed: proto.timed,
+                time_ms: proto.time_ms,
+                slower: std::array::from_fn(|index| proto.slower.get(index).copied().unwrap_or(0)),
+            },
+        })
+    }
+}

@@ -1,0 +1,100 @@
+//! Traffic by route. A plugin often runs for a small part of a node's requests, so harm on its
+//! routes hardly shows in the node's [`crate::timeline`].
+//!
+//! 1. The agent always counts answers by route, in a [`RouteLedger`]. So each route has a past.
+//! 2. During a change, the leader names the routes that it affects, in a [`RouteSelector`].
+//! 3. The agent looks them up in Kong, which gives a [`RouteSet`], and reports their figures as
+//!    [`WatchedRoutes`].
+//!
+//! An access log may not tell some routes apart, for example without the host. Their requests are
+//! counted together, like those of one route. Reports never have anything from a request itself.
+
+mod counts;
+mod ledger;
+mod series;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use counts::{RouteCounts, TIME_BOUNDS_MS};
+pub use ledger::RouteLedger;
+pub use series::{MAX_SPANS, Series, Span};
+
+/// Most routes that a report lists for one change.
+pub const MAX_LISTED_ROUTES: usize = 64;
+/// A change waits at most this many milliseconds for requests on its routes.
+pub const ROUTE_WATCH_MS: u64 = 30_000;
+
+/// The changes in progress, each under a key that the leader chooses.
+pub type RouteWatches = BTreeMap<String, RouteSelector>;
+
+/// The routes that a change affects: those of `plugin` and those of `scopes`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteSelector {
+    /// Selects the routes for which Kong has an enabled configuration of this plugin.
+    pub plugin: Option<String>,
+    pub scopes: BTreeSet<RouteScope>,
+}
+
+/// The routes of one plugin configuration. Without a route and a service, these are all routes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RouteScope {
+    /// A name or an id, as is `service`.
+    pub route: Option<String>,
+    pub service: Option<String>,
+    /// Only some of their requests are affected, such as those of one consumer.
+    pub is_partial: bool,
+}
+
+/// Identifies a route, or routes that are counted together. It is the same on every node.
+pub type RouteKey = u64;
+
+/// What a [`RouteSelector`] selects on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RouteSet {
+    /// How many of Kong's routes it selects.
+    pub route_count: u32,
+    pub members: BTreeMap<RouteKey, RouteLabel>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteLabel {
+    /// The route's name or id. For several routes: "orders or shop", "orders or 7 others".
+    pub name: String,
+    /// It stands for several routes.
+    pub is_ambiguous: bool,
+    /// The change affects each of these requests. Otherwise it may affect any of them, or none.
+    pub is_certain: bool,
+}
+
+/// The part of a traffic report that is about routes. It is empty unless a change is in progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteReport {
+    /// Every answer of the node, whether its route is known or not.
+    pub all: Series,
+    /// By the keys of [`RouteWatches`]. A key is missing until the agent has looked its routes up.
+    pub watches: BTreeMap<String, WatchedRoutes>,
+}
+
+/// The traffic of the routes that one change affects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchedRoutes {
+    /// Why the agent cannot count by route. The other fields are empty then.
+    pub unknown: Option<String>,
+    pub route_count: u32,
+    /// The sum over the routes with [`RouteLabel::is_certain`], listed or not.
+    pub total: Series,
+    /// Routes that have had requests: those whose answers changed most, and then the busiest.
+    pub listed: BTreeMap<RouteKey, RouteTraffic>,
+    /// More routes have had requests than are listed.
+    pub omits_routes: bool,
+    /// The answers of an omitted route have clearly changed.
+    pub omits_changes: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteTraffic {
+    pub label: RouteLabel,
+    pub series: Series,
+}

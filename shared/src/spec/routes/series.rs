@@ -1,0 +1,122 @@
+//! The answers of one route over time.
+//!
+//! Most routes are idle most of the time. So unlike a timeline, a [`Series`] stores only the
+//! [`Span`]s that had answers. Spans merge as they age, when they come to lie in the same *cell* of
+//! a [`Grid`]. All routes of a node share one grid, so their series can be added up.
+
+use serde::{Deserialize, Serialize};
+
+use super::RouteCounts;
+use crate::time::Timestamp;
+
+/// Most spans of a series.
+pub const MAX_SPANS: usize = 96;
+/// Answers are forgotten when they are this much older than the change in progress, or than now.
+const KEPT_MS: u64 = 300_000;
+/// The shortest cell. The others are longer by a power of two, so that cells never overlap.
+const MIN_CELL_MS: u64 = 512;
+/// Up to this age, a cell is at most half as long as it is old. Older cells are twice as long.
+const FINE_AGE_MS: u64 = 30_000;
+/// A series grows by this many spans between two merges.
+const GROWTH: usize = 4;
+
+/// The answers from `first` to `last`, by the node's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    pub first: Timestamp,
+    pub last: Timestamp,
+    pub counts: RouteCounts,
+}
+
+impl Span {
+    fn absorb(&mut self, other: &Self) {
+        self.first = self.first.min(other.first);
+        self.last = self.last.max(other.last);
+        self.counts += other.counts;
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Series {
+    /// Oldest first.
+    pub spans: Vec<Span>,
+}
+
+impl Series {
+    /// The spans that began up to `time`, and the later ones.
+    pub fn split_at(&self, time: Timestamp) -> (&[Span], &[Span]) {
+        let earlier = self.spans.partition_point(|span| span.first <= time);
+        self.spans.split_at(earlier)
+    }
+
+    /// Sums the spans that began after `time`.
+    pub fn since(&self, time: Timestamp) -> RouteCounts {
+        self.split_at(time).1.iter().map(|span| span.counts).sum()
+    }
+
+    /// Adds a span of any age.
+    pub(super) fn add(&mut self, span: Span, grid: &Grid) {
+        let cell_start = grid.find_cell_start(span.last);
+        let index = self.spans.partition_point(|other| other.last < cell_start);
+        if let Some(other) = self.spans.get_mut(index)
+            && (other.first <= span.last || grid.find_cell_start(other.last) == cell_start)
+        {
+            other.absorb(&span);
+            return;
+        }
+        self.spans.insert(index, span);
+        if self.spans.len() == self.spans.capacity() {
+            self.merge_aged_spans(grid);
+            self.spans.reserve_exact(GROWTH);
+        }
+    }
+
+    pub(super) fn merge_aged_spans(&mut self, grid: &Grid) {
+        self.spans.dedup_by(|newer, older| {
+            let is_same_cell = older.first >= grid.find_cell_start(newer.last);
+            if is_same_cell {
+                older.absorb(newer);
+            }
+            is_same_cell
+        });
+        let kept_from = grid.watched_since.unwrap_or(grid.now).minus_ms(KEPT_MS);
+        let expired = self.spans.partition_point(|span| span.last < kept_from);
+        let excess = self.spans.len().saturating_sub(MAX_SPANS);
+        self.spans.drain(..expired.max(excess));
+    }
+}
+
+/// Divides the past into cells that grow with their age.
+#[derive(Debug, Default)]
+pub(super) struct Grid {
+    pub now: Timestamp,
+    /// When recent changes happened, oldest first. Each one ends a cell.
+    pub changes: Vec<Timestamp>,
+    /// When the oldest change in progress began.
+    pub watched_since: Option<Timestamp>,
+}
+
+impl Grid {
+    fn find_cell_start(&self, time: Timestamp) -> Timestamp {
+        let passed = self.changes.partition_point(|change| *change < time);
+        let (earlier, later) = self.changes.split_at(passed);
+
+        // The time before a change in progress does not age. It shows what had already begun.
+        let end = match (later.first(), self.watched_since) {
+            (Some(change), Some(watched_since)) if *change >= watched_since => *change,
+            _ => self.now,
+        };
+        let age_ms = end.since(time);
+        let max_ms = if age_ms < FINE_AGE_MS {
+            age_ms / 2
+        } else {
+            age_ms
+        };
+        let length_ms: u64 = 1 << max_ms.max(MIN_CELL_MS).ilog2();
+
+        let start = Timestamp(time.0 - time.0 % length_ms);
+        earlier
+            .last()
+            .map_or(start, |change| start.max(change.plus_ms(1)))
+    }
+}

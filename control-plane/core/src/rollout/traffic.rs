@@ -7,6 +7,8 @@
 //!
 //! - `node_traffic`: one node's report, on the leader's clock
 //! - [`verdict`]: the statistics, which turn timelines into *findings* of harm
+//! - `judged_node`: a node with its findings
+//! - `reverts`: earlier changes that were rolled back or undone
 //! - `lua_errors`: which change an uncaught error belongs to
 //!
 //! From findings to decisions. A *watch* is the time for which a change waits for traffic:
@@ -18,11 +20,13 @@
 //! - [`later`]: reports harm outside of a watch
 //! - [`summary`]: tells the user what was checked
 
+mod judged_node;
 pub mod later;
 pub(crate) mod lua_errors;
 pub(crate) mod node_traffic;
 pub(crate) mod release;
 pub(super) mod removal;
+mod reverts;
 pub(super) mod revision;
 pub mod summary;
 pub mod verdict;

@@ -143,7 +143,7 @@ fn find_rises(
                 Harm::ServerErrors | Harm::UpstreamErrors => true,
                 Harm::Slowness => !is_slowness_accepted(state, group, now),
                 // Crashes and Lua errors are reported separately, and 4xx may be intended.
-                Harm::Crashes | Harm::Throws | Harm::Rejections => false,
+                Harm::Crashes | Harm::Throws | Harm::Rejections | Harm::Admissions => false,
             };
             let code = finding.harm.code();
             let is_first_of_its_code = rises.iter().all(|rise| rise.code != code);

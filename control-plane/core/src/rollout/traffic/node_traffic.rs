@@ -14,15 +14,17 @@
 use std::ops::Range;
 
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::routes::WatchedRoutes;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{History, JUST_BEFORE_MS};
 use kctl_shared::traffic::{LuaError, TrafficReport};
 
-use super::lua_errors;
-use super::verdict::{self, Certainty, Change, Finding, Harm};
+use super::judged_node::JudgedNode;
+use super::verdict::routes::{NodeRoutes, RouteChange, convert_to_node_time, judge_routes};
+use super::verdict::{self, Certainty, Change, Finding, Harm, Patience};
+use super::{lua_errors, reverts};
 use crate::rollout::fleet::Fleet;
 use crate::state::model::ClusterState;
-use crate::state::operation::Phase;
 
 /// A node with traffic reports more often than this.
 const MAX_REPORT_AGE_MS: u64 = 4_500;
@@ -47,14 +49,18 @@ pub(crate) struct NodeTraffic<'a> {
     pub report: &'a TrafficReport,
     /// The report's timeline on the leader's clock.
     pub history: History<'a>,
+    is_hybrid: bool,
 }
 
-/// A node with the findings about one change.
-pub(super) struct JudgedNode<'a> {
-    pub traffic: NodeTraffic<'a>,
+/// A change, as one node meets it.
+#[derive(Clone, Copy)]
+pub(super) struct NodeChange<'a> {
+    pub group: &'a GroupName,
+    /// The key under which the agent reports its routes.
+    pub key: &'a str,
     pub changed_at: Timestamp,
-    /// Gravest first.
-    pub findings: Vec<Finding>,
+    /// Since when all requests meet the change.
+    pub served_at: Timestamp,
 }
 
 /// The occurrences of an error that has not ended, on the leader's clock.
@@ -76,6 +82,7 @@ impl<'a> NodeTraffic<'a> {
             node,
             report,
             history: report.timeline.ending_at(agent.measured_at),
+            is_hybrid: !agent.status.kong.cluster.is_empty(),
         })
     }
 
@@ -130,15 +137,28 @@ impl<'a> NodeTraffic<'a> {
             && self.history.between(start..middle).requests > 0
     }
 
-    /// Finds what is or may be worse here since a change in `group`, gravest first. The `peers` did
-    /// not get the change at that time.
-    pub fn judge(
+    /// The traffic of the routes that the agent reports under `key`.
+    pub fn routes(&self, key: &str) -> Option<&'a WatchedRoutes> {
+        self.select_routes(key).map(|routes| routes.watched)
+    }
+
+    fn select_routes(&self, key: &str) -> Option<NodeRoutes<'a>> {
+        NodeRoutes::of(self.report, key, self.history.until)
+    }
+
+    /// Finds what is or may be worse here since a change. The `peers` did not get it at that time.
+    pub(super) fn judge(
         &self,
         state: &ClusterState,
-        group: &GroupName,
-        changed_at: Timestamp,
+        change: NodeChange<'_>,
         peers: &[Self],
-    ) -> Vec<Finding> {
+    ) -> JudgedNode<'a> {
+        let NodeChange {
+            group,
+            key,
+            changed_at,
+            served_at,
+        } = change;
         let peer_histories: Vec<_> = peers.iter().map(|peer| peer.history).collect();
         let mut findings = verdict::judge(Change {
             node: self.history,
@@ -153,8 +173,76 @@ impl<'a> NodeTraffic<'a> {
         }
 
         findings.extend(self.find_side_effect(state, group, changed_at, peers));
-        findings.sort_by_key(|finding| finding.harm);
+        findings.extend(self.judge_routes(state, change, peers));
+        verdict::sort_findings(&mut findings);
+        JudgedNode {
+            traffic: *self,
+            routes: self.select_routes(key),
+            changed_at,
+            served_at,
+            findings,
+        }
+    }
+
+    fn judge_routes(
+        &self,
+        state: &ClusterState,
+        change: NodeChange<'_>,
+        peers: &[Self],
+    ) -> Vec<Finding> {
+        let Some(node) = self.select_routes(change.key) else {
+            return Vec::new();
+        };
+        let peer_routes: Vec<_> = peers
+            .iter()
+            .filter_map(|peer| peer.select_routes(change.key))
+            .filter(|peer| peer.watched.unknown.is_none() || node.watched.unknown.is_some())
+            .collect();
+        let since_change = RouteChange {
+            node,
+            at: change.changed_at,
+            from: change.changed_at,
+            peers: &peer_routes,
+            reverted: &self.list_reverted_effects(state, change.changed_at),
+        };
+        let mut findings = judge_routes(RouteChange {
+            from: change.served_at,
+            ..since_change
+        });
+        // Most workers get a configuration well before `served_at`, so harm may be clear sooner.
+        if change.served_at > change.changed_at {
+            findings.extend(
+                judge_routes(since_change)
+                    .into_iter()
+                    .filter(Finding::is_clear),
+            );
+        }
+        // Peers that do not count by route may have the same outage. Only their totals can tell.
+        if peer_routes.is_empty() && !peers.is_empty() {
+            for finding in &mut findings {
+                if matches!(finding.harm, Harm::UpstreamErrors | Harm::Slowness) {
+                    finding.certainty = finding.certainty.min(Certainty::Suspected);
+                }
+            }
+        }
         findings
+    }
+
+    /// Lists when the changes that were reverted by `changed_at` may have answered requests here.
+    pub(super) fn list_reverted_effects(
+        &self,
+        state: &ClusterState,
+        changed_at: Timestamp,
+    ) -> Vec<Range<Timestamp>> {
+        let mut periods: Vec<_> = reverts::list_operations(state, self.node)
+            .filter_map(|operation| reverts::find_effect_on(operation, self.node))
+            .collect();
+        let revisions = reverts::list_revisions(state, self.node, self.is_hybrid);
+        let delay_ms = self.report.config_delay_ms;
+        periods.extend(revisions.map(|period| period.start..period.end.plus_ms(delay_ms)));
+        periods
+            .retain(|period| period.start < changed_at && changed_at.since(period.end) < QUIET_MS);
+        periods
     }
 
     /// Finds the most frequent error that began with the change, and that no peer has.
@@ -201,6 +289,7 @@ impl<'a> NodeTraffic<'a> {
         Some(Finding {
             harm: Harm::Throws,
             certainty,
+            patience: Patience::OfNode,
             figures,
         })
     }
@@ -293,10 +382,9 @@ impl<'a> NodeTraffic<'a> {
         state: &ClusterState,
         changed_at: Timestamp,
     ) -> impl Iterator<Item = Range<Timestamp>> {
-        let record = state.nodes.get(self.node);
-        record
-            .into_iter()
-            .flat_map(move |record| list_reverted_changes(state, &record.group))
+        reverts::list_operations(state, self.node)
+            .filter_map(|operation| Some(operation.created_at..operation.finished_at?))
+            .chain(reverts::list_revisions(state, self.node, self.is_hybrid))
             .filter(move |change| change.end <= changed_at)
             .map(|change| change.start..change.end.plus_ms(AFTERMATH_MS))
     }
@@ -331,6 +419,11 @@ impl<'a> NodeTraffic<'a> {
         self.history.until.minus_ms(age_ms)
     }
 
+    /// Converts a time of the leader's clock to the node's.
+    pub fn node_time(&self, leader_time: Timestamp) -> Timestamp {
+        convert_to_node_time(self.report, self.history.until, leader_time)
+    }
+
     /// Like [`Self::leader_time`], but also for a time after the node's last measurement.
     pub fn uncapped_leader_time(&self, node_time: Timestamp) -> Timestamp {
         let beyond_timeline_ms = node_time.since(self.report.timeline.until);
@@ -342,28 +435,4 @@ impl<'a> NodeTraffic<'a> {
 fn hybrid_cluster<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
     let cluster = fleet.status(node)?.kong.cluster.as_str();
     (!cluster.is_empty()).then_some(cluster)
-}
-
-/// Lists when unsuccessful operations and undone revisions of configurations were in effect.
-fn list_reverted_changes(
-    state: &ClusterState,
-    group: &GroupName,
-) -> impl Iterator<Item = Range<Timestamp>> {
-    let operations = state
-        .operations
-        .values()
-        .filter(move |operation| operation.group == *group && operation.phase != Phase::Succeeded)
-        .filter(|operation| !operation.policy.rehearsal_only)
-        .filter_map(|operation| Some(operation.created_at..operation.finished_at?));
-
-    // All groups count here, because data planes may be in another group than their configurations.
-    let revisions = state
-        .groups
-        .values()
-        .flat_map(|group| group.configs.revisions.windows(2))
-        .filter_map(|pair| match pair {
-            [revision, next] if next.undo_to.is_some() => Some(revision.at..next.at),
-            _ => None,
-        });
-    operations.chain(revisions)
 }

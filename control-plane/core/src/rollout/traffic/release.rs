@@ -12,15 +12,18 @@ use std::collections::BTreeMap;
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
+use kctl_shared::routes::ROUTE_WATCH_MS;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::WATCH_MS;
 
-use super::node_traffic::NodeTraffic;
+use super::judged_node::JudgedNode;
+use super::node_traffic::{NodeChange, NodeTraffic};
+use super::verdict::routes::MIN_ROUTE_ANSWERS;
 use super::verdict::{Certainty, Finding, Harm};
-use super::watch::PeerCandidates;
-use crate::rollout::PlanningRound;
+use super::watch::{PeerCandidates, WatchLength};
 use crate::rollout::fleet::Fleet;
+use crate::rollout::{PlanningRound, route_watches};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
 
@@ -96,30 +99,71 @@ impl<'a> ReleaseTraffic<'a> {
 
     /// Finds what is or may be worse on the node since it loaded the release, gravest first. The
     /// release's own Lua errors are not included: [`super::wave`] checks those separately.
-    pub fn judge(&self, node: &NodeId) -> Vec<Finding> {
-        let Some(ChangedNode { traffic, loaded_at }) = self.changed.get(node) else {
-            return Vec::new();
+    pub(super) fn judge(&self, node: &NodeId) -> Option<JudgedNode<'a>> {
+        let ChangedNode { traffic, loaded_at } = self.changed.get(node)?;
+        let change = NodeChange {
+            group: &self.operation.group,
+            key: &route_watches::operation_key(self.operation),
+            changed_at: *loaded_at,
+            served_at: *loaded_at,
         };
         let peers = self.peers_of(node);
-        let mut findings = traffic.judge(self.state, &self.operation.group, *loaded_at, peers);
+        let mut judged = traffic.judge(self.state, change, peers);
 
         // Without peers, an upstream's outage looks like harm. So a rise over its own baseline
         // alone does not fail a node that has passed its wave.
         if peers.is_empty() && !self.is_in_current_wave(node) {
-            for finding in &mut findings {
+            for finding in &mut judged.findings {
                 if !matches!(finding.harm, Harm::Crashes | Harm::Throws) {
                     finding.certainty = finding.certainty.min(Certainty::Suspected);
                 }
             }
         }
-        findings
+        Some(judged)
+    }
+
+    /// Chooses how long a node waits for the plugin's routes. Their clients may use only some nodes,
+    /// so any wave can be the first to serve a route with the release.
+    pub(super) fn choose_route_watch(&self, node: &JudgedNode<'_>) -> WatchLength {
+        let key = route_watches::operation_key(self.operation);
+        let earlier_nodes = || {
+            let changed = self
+                .changed
+                .iter()
+                .filter(|(node, _)| !self.is_in_current_wave(node));
+            changed.filter_map(|(_, ChangedNode { traffic, loaded_at })| {
+                Some((traffic.routes(&key)?, traffic.node_time(*loaded_at)))
+            })
+        };
+        let has_run_before = earlier_nodes().any(|(routes, loaded_at)| {
+            routes
+                .listed
+                .values()
+                .any(|route| route.series.since(loaded_at).answers() > 0)
+        });
+        let was_checked = |route_key| {
+            earlier_nodes().any(|(routes, loaded_at)| match routes.listed.get(route_key) {
+                Some(route) => route.series.since(loaded_at).answers() >= MIN_ROUTE_ANSWERS,
+                None => routes.omits_routes,
+            })
+        };
+        if has_run_before
+            && node
+                .list_steady_routes(ROUTE_WATCH_MS)
+                .all(|(key, _)| was_checked(key))
+        {
+            WatchLength::Brief
+        } else {
+            WatchLength::Full
+        }
     }
 
     /// Turns the gravest clear harm that `is_relevant` and not accepted into the node's failure.
     pub fn find_failure(&self, node: &NodeId, is_relevant: fn(Harm) -> bool) -> Option<Failure> {
-        let Finding { harm, figures, .. } = self.judge(node).into_iter().find(|finding| {
-            finding.is_clear() && is_relevant(finding.harm) && !self.is_accepted(finding.harm)
-        })?;
+        let Finding { harm, figures, .. } =
+            self.judge(node)?.findings.into_iter().find(|finding| {
+                finding.is_clear() && is_relevant(finding.harm) && !self.is_accepted(finding.harm)
+            })?;
 
         let Operation {
             plugin,
@@ -141,6 +185,7 @@ impl<'a> ReleaseTraffic<'a> {
     pub fn is_harm_suspected(&self, node: &NodeId) -> bool {
         self.judge(node)
             .iter()
+            .flat_map(|judged| &judged.findings)
             .any(|finding| finding.is_suspected() && !self.is_accepted(finding.harm))
     }
 
@@ -169,8 +214,8 @@ impl<'a> ReleaseTraffic<'a> {
             .is_some_and(|step| step.nodes.contains_key(node))
     }
 
-    fn is_accepted(&self, harm: Harm) -> bool {
-        // An undo restores a release that ran before, so its 4xx and its latency count as accepted.
+    pub fn is_accepted(&self, harm: Harm) -> bool {
+        // An undo restores a release that ran before, so all that can be accepted counts as such.
         let is_undo = self.operation.undo_to.is_some();
         accept_option_for(harm)
             .is_some_and(|option| is_undo || self.operation.policy.accept.contains(&option))
@@ -197,6 +242,7 @@ fn find_first_dispatches(operation: &Operation) -> BTreeMap<&NodeId, &NodeStep> 
 fn accept_option_for(harm: Harm) -> Option<Accepted> {
     match harm {
         Harm::Rejections => Some(Accepted::Rejections),
+        Harm::Admissions => Some(Accepted::Open),
         Harm::Slowness => Some(Accepted::Slower),
         Harm::Crashes | Harm::Throws | Harm::ServerErrors | Harm::UpstreamErrors => None,
     }

@@ -1,5 +1,5 @@
-//! Watches the traffic during a removal: briefly after the plugin's configurations (*entities*) are
-//! deleted, and after each wave that drops the plugin.
+//! Watches the traffic during a removal: after the plugin's configurations (*entities*) are
+//! deleted, and briefly after each wave that drops the plugin.
 //!
 //! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
 //! to throw errors, or if workers crash. Other statuses and another latency are often what a
@@ -17,10 +17,11 @@ use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::node_traffic::{JudgedNode, NodeTraffic};
+use super::judged_node::JudgedNode;
+use super::node_traffic::{NodeChange, NodeTraffic};
 use super::verdict::{Finding, Harm};
-use super::watch::BRIEF_WATCH_MS;
-use crate::rollout::{PlanningRound, WaitingOn, runbook};
+use super::watch::{BRIEF_WATCH_MS, WatchLength};
+use crate::rollout::{PlanningRound, WaitingOn, route_watches, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
@@ -52,12 +53,18 @@ pub(super) fn judge_nodes<'a>(
     changed_at: Timestamp,
 ) -> Vec<JudgedNode<'a>> {
     let group = &round.operation.group;
+    let key = &route_watches::operation_key(round.operation);
     NodeTraffic::of_serving_nodes(round.state, round.fleet, group)
         .into_iter()
-        .map(|traffic| JudgedNode {
-            traffic,
-            changed_at,
-            findings: traffic.judge(round.state, group, changed_at, &[]),
+        .map(|traffic| {
+            let served_at = changed_at.plus_ms(traffic.report.config_delay_ms);
+            let change = NodeChange {
+                group,
+                key,
+                changed_at,
+                served_at,
+            };
+            traffic.judge(round.state, change, &[])
         })
         .collect()
 }
@@ -87,6 +94,11 @@ pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Comman
     Some(round.reroute_command(Phase::RollingBack, Some(error), steps))
 }
 
+/// Suspected harm on a route is only reported, so its proof is not worth a longer wait.
+fn is_reason_to_wait(_: Harm) -> bool {
+    false
+}
+
 fn is_reason_to_abort(finding: &Finding) -> bool {
     finding.is_clear() && matches!(finding.harm, Harm::Crashes | Harm::Throws)
 }
@@ -100,9 +112,14 @@ pub(in crate::rollout) fn check_watch_after_detach(
     if round.operation.entities.is_empty() {
         return None;
     }
-    for traffic in NodeTraffic::of_serving_nodes(round.state, round.fleet, &round.operation.group) {
+    for mut judged in judge_nodes(round, changed_at) {
+        let traffic = judged.traffic;
         let effective_at = deleted_at.plus_ms(traffic.report.config_delay_ms);
-        if is_watch_open(&traffic, changed_at, effective_at, round.now) {
+        judged.served_at = effective_at;
+        let watched_ms = round.now.since(effective_at);
+        if is_watch_open(&traffic, changed_at, effective_at, round.now)
+            || judged.awaits_routes(WatchLength::Full, watched_ms, round.now, is_reason_to_wait)
+        {
             return Some(waiting_on_traffic(round, traffic.node, deleted_at));
         }
     }

@@ -12,21 +12,21 @@
 //! the change, its *baseline*. Only *busy* nodes, which get requests, are waited for. Harm is
 //! *clear* if the change has caused it, and *suspected* while it takes more requests to tell.
 
-use std::cmp::Reverse;
-
 use kctl_shared::codes::Code;
 use kctl_shared::name::GroupName;
+use kctl_shared::routes::ROUTE_WATCH_MS;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::node_traffic::{JudgedNode, NodeTraffic};
+use super::judged_node::JudgedNode;
+use super::node_traffic::{NodeChange, NodeTraffic};
 use super::summary;
 use super::verdict::{self, Change, Finding, Harm};
-use super::watch::BRIEF_WATCH_MS;
+use super::watch::{BRIEF_WATCH_MS, WatchLength};
 use crate::rollout::fleet::{Fleet, Liveness};
 use crate::rollout::served::check_propagation;
-use crate::rollout::{WaitingOn, database};
+use crate::rollout::{WaitingOn, database, route_watches};
 use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::operation::TrafficCheck;
@@ -70,6 +70,8 @@ pub(in crate::rollout) fn evaluate_watch(
         fleet,
         now,
         group,
+        key: route_watches::revision_key(group, revision),
+        has_routes: !record.scopes.is_empty(),
         check: record.check,
         changed_at,
         written_at,
@@ -88,7 +90,8 @@ pub(in crate::rollout) fn evaluate_watch(
         .check_nodes_reported()
         .or_else(|| watch.check_database())
         .or_else(|| watch.check_served())
-        .or_else(|| watch.check_enough_traffic(&judged_nodes));
+        .or_else(|| watch.check_enough_traffic(&judged_nodes))
+        .or_else(|| watch.check_routes(&judged_nodes));
     Some(match waiting {
         Some(waiting) => Progress::Open(waiting),
         None => Progress::Over(watch.conclude(&judged_nodes)),
@@ -102,6 +105,9 @@ struct OpenWatch<'a> {
     fleet: &'a Fleet,
     now: Timestamp,
     group: &'a GroupName,
+    /// Agents report the revision's routes under this key, if it `has_routes`.
+    key: String,
+    has_routes: bool,
     /// Whether harm is ignored, only reported, or undoes the revision.
     check: TrafficCheck,
     changed_at: Timestamp,
@@ -126,25 +132,28 @@ impl<'a> OpenWatch<'a> {
     /// in it.
     fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
         let changed_at = self.changed_at;
-        let mut findings = traffic.judge(self.state, self.group, changed_at, &[]);
+        let served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
+        let change = NodeChange {
+            group: self.group,
+            key: &self.key,
+            changed_at,
+            served_at,
+        };
+        let mut judged = traffic.judge(self.state, change, &[]);
 
         let baseline_end = find_baseline_end(&traffic, changed_at);
-        let served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
-        findings.extend(verdict::judge(Change {
+        judged.findings.extend(verdict::judge(Change {
             node: traffic.history,
             at: baseline_end,
             from: served_at.max(baseline_end),
             peers: &[],
         }));
 
-        // Keep the more certain finding of each harm.
-        findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
-        findings.dedup_by_key(|finding| finding.harm);
-        JudgedNode {
-            traffic,
-            changed_at,
-            findings,
-        }
+        // Clear harm needs no further evidence.
+        let findings = &mut judged.findings;
+        verdict::sort_findings(findings);
+        findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());
+        judged
     }
 
     fn find_harm_to_undo(
@@ -159,7 +168,7 @@ impl<'a> OpenWatch<'a> {
             let finding = node
                 .findings
                 .iter()
-                .find(|finding| is_reason_to_undo(finding))?;
+                .find(|finding| finding.is_clear() && is_undone_for(finding.harm))?;
             let log_quote = node.traffic.quote_log(self.changed_at, |line| {
                 revision.plugins.contains(&line.plugin)
             });
@@ -238,6 +247,20 @@ impl<'a> OpenWatch<'a> {
             return None;
         }
         Some(self.waiting_on(Code::WATCHING_TRAFFIC, "watching what clients get".into()))
+    }
+
+    /// Waits for the requests that are coming on the revision's routes. An undo does not.
+    fn check_routes(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
+        if self.check != TrafficCheck::Enforce || !self.has_routes {
+            return None;
+        }
+        let watched_ms = self.now.since(self.served_at());
+        let is_open = nodes
+            .iter()
+            .any(|node| node.awaits_routes(WatchLength::Full, watched_ms, self.now, is_undone_for));
+        let seconds = ROUTE_WATCH_MS / 1000;
+        let message = format!("watching what clients get on its routes, for at most {seconds} s");
+        is_open.then(|| self.waiting_on(Code::WATCHING_TRAFFIC, message))
     }
 
     /// Builds the outcome of a watch that found no reason to undo the revision.
@@ -319,10 +342,6 @@ fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timest
     changed_at
 }
 
-fn is_reason_to_undo(finding: &Finding) -> bool {
-    finding.is_clear()
-        && matches!(
-            finding.harm,
-            Harm::Crashes | Harm::Throws | Harm::ServerErrors
-        )
+fn is_undone_for(harm: Harm) -> bool {
+    matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors)
 }

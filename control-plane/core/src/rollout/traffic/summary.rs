@@ -1,13 +1,14 @@
 //! Words the sentence that tells the user what was checked on traffic, and what could not be.
 //!
-//! The sentence is a list of clauses, such as "250 requests, no errors; 2 probes passed". When a
-//! *wave* (a batch of nodes that change together) is over, the leader appends the sentence to the
-//! wave's summary. It covers all waves so far.
+//! The sentence is a list of clauses, such as "250 requests, no Lua errors; 2 probes passed".
+//! When a *wave* (a batch of nodes that change together) is over, the leader appends the
+//! sentence to the wave's summary. It covers all waves so far.
 //!
 //! The cluster's *feature level* says what its oldest member understands. From level 4, the traffic
 //! of removals is checked. From level 5, the sentence is also stored in `Step::checked`.
 
 mod measurements;
+mod routes;
 mod watches;
 
 use kctl_shared::attention::join_names;
@@ -17,7 +18,8 @@ use kctl_shared::name::GroupName;
 use kctl_shared::plural::count;
 use kctl_shared::timeline::Counts;
 
-use super::node_traffic::{JudgedNode, NodeTraffic};
+use super::judged_node::JudgedNode;
+use super::node_traffic::NodeTraffic;
 use super::release::{ChangedNode, ReleaseTraffic};
 use super::removal;
 use super::verdict::Harm;
@@ -26,9 +28,12 @@ use crate::rollout::{PlanningRound, older_releases};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Step, StepKind};
 use measurements::{
-    UnreadableLog, describe_measurements, describe_unmeasured, describe_unreadable_logs,
+    UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
+    describe_unreadable_logs,
 };
+use routes::RouteCoverage;
 
+const NO_LUA_ERRORS: &str = "no Lua errors";
 pub(super) const UNCHECKED: &str = "not checked (--no-traffic-check)";
 pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
 
@@ -84,7 +89,7 @@ pub(super) fn describe_group_change(
     group: &GroupName,
     nodes: &[JudgedNode<'_>],
 ) -> String {
-    let total = nodes
+    let total: Counts = nodes
         .iter()
         .map(|node| node.traffic.history.since(node.changed_at))
         .sum();
@@ -98,22 +103,36 @@ pub(super) fn describe_group_change(
         .map(|(node, _)| node.as_str())
         .collect();
 
-    let mut clauses = vec![describe_totals(total)];
-    clauses.extend(describe_measurements(nodes));
+    let routes = RouteCoverage::collect(state, nodes);
+    let mut clauses = match &routes {
+        Some(routes) if routes.is_unvisited() && total.requests > 0 => {
+            vec![format!("no request seen on {}", routes.name_routes())]
+        }
+        Some(routes) => routes.describe_requests(),
+        None => Vec::new(),
+    };
+    let requests = describe_all_requests(total.requests, &clauses);
+    clauses.push(match total.lua_errors {
+        0 if total.requests == 0 => "no traffic seen".to_owned(),
+        0 if unreadable_logs.len() == nodes.len() => requests,
+        0 => format!("{requests}, {NO_LUA_ERRORS}"),
+        errors => format!("{requests}, {}", count(errors, "uncaught error")),
+    });
+    clauses.extend(describe_measurements(nodes, routes.as_ref()));
+    clauses.extend(describe_unknown_routes(nodes));
     clauses.extend(describe_unreadable_logs(&unreadable_logs));
     clauses.extend(describe_unmeasured(&unmeasured_nodes));
     clauses.join("; ")
 }
 
-fn describe_totals(total: Counts) -> String {
-    if total.requests == 0 && total.lua_errors == 0 {
-        return "no traffic seen".to_owned();
-    }
-    let errors = match total.lua_errors {
-        0 => "no errors".to_owned(),
-        errors => count(errors, "uncaught error"),
+/// Counts the requests of whole nodes, and tells them from those in `route_clauses`.
+fn describe_all_requests(requests: u64, route_clauses: &[String]) -> String {
+    let scope = if route_clauses.is_empty() {
+        ""
+    } else {
+        " in all"
     };
-    format!("{}, {errors}", count(total.requests, "request"))
+    format!("{}{scope}", count(requests, "request"))
 }
 
 /// Describes all the harm that a release did until it was rolled back, such as "88 answers with 5xx
@@ -157,6 +176,8 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
         format!("{} with 5xx", count(total.server_errors, "answer"))
     } else if *code == Harm::Rejections.code() {
         format!("{} with 4xx", count(total.client_errors, "answer"))
+    } else if *code == Harm::Admissions.code() {
+        "requests let through".to_owned()
     } else if *code == Harm::Slowness.code() {
         "slow answers".to_owned()
     } else {

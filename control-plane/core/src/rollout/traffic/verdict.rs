@@ -18,6 +18,8 @@
 //! - `shares`: the shares of answers with 5xx and 4xx
 //! - `time`: the latency of requests
 //!
+//! [`routes`] judges the routes that a change affects apart from the rest of the node.
+//!
 //! A rise of a share or of latency is [`Certainty::Clear`] only if it is large, beyond chance,
 //! absent on the peers, and lasting. So a cold cache or a single hiccup fails no node.
 //!
@@ -26,9 +28,11 @@
 //! threshold.
 
 mod crashes;
+pub mod routes;
 mod shares;
-mod statistics;
 mod time;
+
+use std::cmp::Reverse;
 
 use kctl_shared::codes::Code;
 use kctl_shared::time::Timestamp;
@@ -59,6 +63,8 @@ pub enum Harm {
     UpstreamErrors,
     /// More 4xx in place of successes.
     Rejections,
+    /// Successes in place of a route's steady 401s and 403s.
+    Admissions,
     /// Requests take much longer, or get no answer.
     Slowness,
 }
@@ -70,6 +76,7 @@ impl Harm {
             Self::Throws => Code::PLUGIN_THROWS,
             Self::ServerErrors | Self::UpstreamErrors => Code::ERRORS_ROSE,
             Self::Rejections => Code::REJECTIONS_ROSE,
+            Self::Admissions => Code::DENIALS_VANISHED,
             Self::Slowness => Code::REQUESTS_SLOW,
         }
     }
@@ -86,11 +93,21 @@ pub enum Certainty {
     Clear,
 }
 
+/// For how long a suspicion extends a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Patience {
+    /// Up to [`kctl_shared::traffic::WATCH_MS`].
+    OfNode,
+    /// Up to [`kctl_shared::routes::ROUTE_WATCH_MS`], because a route may have few requests.
+    OfRoute,
+}
+
 /// One way in which clients are served worse.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub harm: Harm,
     pub certainty: Certainty,
+    pub patience: Patience,
     /// A sentence for people, with the figures from before and after the change.
     pub figures: String,
 }
@@ -103,6 +120,16 @@ impl Finding {
     pub fn is_suspected(&self) -> bool {
         self.certainty == Certainty::Suspected
     }
+
+    /// Whether it takes more requests on a route to tell.
+    pub fn awaits_route(&self) -> bool {
+        self.is_suspected() && self.patience == Patience::OfRoute
+    }
+}
+
+/// Puts the gravest harm first, and of each harm the most certain finding.
+pub fn sort_findings(findings: &mut [Finding]) {
+    findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
 }
 
 /// A change on one node, and the traffic to judge it by.

@@ -2,12 +2,18 @@
 //! release, and which nodes it is compared with.
 //!
 //! A watch ends after [`WATCH_REQUESTS`] requests or at its time limit, whichever comes first.
-//! Suspected harm extends it to [`WATCH_MS`].
+//! Suspected harm extends it to [`WATCH_MS`]. The routes of the change may need longer; see
+//! [`RouteWatch`].
 //!
 //! The rules take plain values, so that the seeded rollouts of `tests/core/verdict.rs` can run
 //! them.
 
+mod routes;
+
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+
+pub use routes::RouteWatch;
+pub(super) use routes::{ROUTE_REQUESTS, predict_requests};
 
 /// The limit of a brief watch: enough to find what fails on one node alone.
 pub(super) const BRIEF_WATCH_MS: u64 = 1_500;

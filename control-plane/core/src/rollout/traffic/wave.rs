@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
+use kctl_shared::routes::ROUTE_WATCH_MS;
 use kctl_shared::spec::{Failure, KongState, NodeStatus};
 use kctl_shared::traffic::{WATCH_REQUESTS, Watch};
 
@@ -232,15 +233,25 @@ fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn
         length: choose_watch_length(round),
         is_plugin_in_use: is_plugin_in_use(round),
     };
-    let (node, entry) = wave
+    let plugin = &operation.plugin;
+    let open_node = wave
         .verified_nodes()
-        .find(|(node, entry)| wave_watch.is_open(node, entry))?;
-
-    let message = format!(
-        "watching what clients get from {}, for {WATCH_REQUESTS} requests or {} s",
-        operation.plugin,
-        wave_watch.length.limit_ms().div_ceil(1000)
-    );
+        .find(|(node, entry)| wave_watch.is_open(node, entry));
+    let ((node, entry), message) = if let Some(open_node) = open_node {
+        let seconds = wave_watch.length.limit_ms().div_ceil(1000);
+        (
+            open_node,
+            format!(
+                "watching what clients get from {plugin}, for {WATCH_REQUESTS} requests or {seconds} s"
+            ),
+        )
+    } else {
+        let seconds = ROUTE_WATCH_MS / 1000;
+        (
+            wave_watch.find_open_route_watch(wave)?,
+            format!("watching what clients get on the routes of {plugin}, for at most {seconds} s"),
+        )
+    };
     Some(WaitingOn {
         node: Some(node.clone()),
         reason: Code::WATCHING_TRAFFIC,
@@ -302,18 +313,40 @@ impl WaveWatch<'_> {
         progress.is_open(|| is_enforced(round) && self.traffic.is_harm_suspected(node))
     }
 
+    /// Finds a node on which the wave still waits for requests on the plugin's routes.
+    fn find_open_route_watch<'w>(&self, wave: &'w Step) -> Option<(&'w NodeId, &'w NodeStep)> {
+        let round = self.round;
+        if !is_enforced(round) || !self.is_plugin_in_use {
+            return None;
+        }
+        wave.verified_nodes().find(|(node, entry)| {
+            if round.fleet.liveness(node, round.now) == Liveness::Lost {
+                return false;
+            }
+            let watched_ms = self.measure_watched_ms(node, entry);
+            self.traffic.judge(node).is_some_and(|judged| {
+                let length = self.traffic.choose_route_watch(&judged);
+                judged.awaits_routes(length, watched_ms, round.now, |harm| {
+                    !self.traffic.is_accepted(harm)
+                })
+            })
+        })
+    }
+
     /// Whether the watch should have ended a whole node deadline ago, so that waiting is futile.
     fn is_overdue(&self, node: &NodeId, entry: &NodeStep) -> bool {
+        self.measure_watched_ms(node, entry)
+            > self.round.operation.policy.node_deadline_ms + self.length.limit_ms()
+    }
+
+    /// The time since the node was verified. A watch starts over when the database is back.
+    fn measure_watched_ms(&self, node: &NodeId, entry: &NodeStep) -> u64 {
         let round = self.round;
-        let Some(verified_at) = entry.finished_at else {
-            return false;
-        };
-        // A watch starts over when the database is back.
+        let verified_at = entry.finished_at.unwrap_or(round.now);
         let started_at = round.current_report(node).map_or(verified_at, |report| {
             verified_at.max(report.database_changed_at)
         });
         round.now.since(started_at)
-            > round.operation.policy.node_deadline_ms + self.length.limit_ms()
     }
 }
 

@@ -13,21 +13,23 @@ use kctl_shared::plural;
 use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::TrafficReport;
 
+use super::routes::{RouteCoverage, is_worth_reporting};
+use crate::rollout::traffic::judged_node::JudgedNode;
 use crate::rollout::traffic::later;
-use crate::rollout::traffic::node_traffic::JudgedNode;
 use crate::rollout::traffic::verdict::{self, Harm, MIN_BASELINE_ANSWERS};
 
 /// Describes findings, other 5xx, growing memory and gaps in the measurements, in this order.
-pub(super) fn describe_measurements(nodes: &[JudgedNode<'_>]) -> Vec<String> {
+pub(super) fn describe_measurements(
+    nodes: &[JudgedNode<'_>],
+    routes: Option<&RouteCoverage<'_>>,
+) -> Vec<String> {
     let mut clauses = Vec::new();
 
     // The first node with a kind of harm stands for all others.
     let mut reported_codes = BTreeSet::new();
     for node in nodes {
         for finding in &node.findings {
-            // The first moments after a reload are always slow.
-            let may_be_warm_up = finding.harm == Harm::Slowness && finding.is_suspected();
-            if !may_be_warm_up && reported_codes.insert(finding.harm.code()) {
+            if is_worth_reporting(finding) && reported_codes.insert(finding.harm.code()) {
                 clauses.push(format!("on {} {}", node.traffic.node, finding.figures));
             }
         }
@@ -38,6 +40,7 @@ pub(super) fn describe_measurements(nodes: &[JudgedNode<'_>]) -> Vec<String> {
     }
     clauses.extend(nodes.iter().find_map(describe_memory_growth));
     clauses.extend(describe_gaps(nodes));
+    clauses.extend(routes.and_then(RouteCoverage::describe_missing_times));
     clauses
 }
 
@@ -62,14 +65,14 @@ fn describe_memory_growth(node: &JudgedNode<'_>) -> Option<String> {
 
 /// A check that a node's measurements did not allow.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Gap {
+struct Gap<'a> {
     effect: &'static str,
-    cause: &'static str,
+    cause: &'a str,
 }
 
 /// Describes each gap once, with all nodes that have it.
 fn describe_gaps(nodes: &[JudgedNode<'_>]) -> Vec<String> {
-    let mut nodes_by_gap: BTreeMap<Gap, Vec<&str>> = BTreeMap::new();
+    let mut nodes_by_gap: BTreeMap<Gap<'_>, Vec<&str>> = BTreeMap::new();
     for node in nodes {
         for gap in find_gaps(node) {
             nodes_by_gap
@@ -84,7 +87,7 @@ fn describe_gaps(nodes: &[JudgedNode<'_>]) -> Vec<String> {
         .collect()
 }
 
-fn find_gaps(node: &JudgedNode<'_>) -> Vec<Gap> {
+fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
     let since = node.traffic.history.since(node.changed_at);
     if since.requests == 0 {
         return Vec::new();
@@ -98,17 +101,29 @@ fn find_gaps(node: &JudgedNode<'_>) -> Vec<Gap> {
             cause: "the database was unreachable",
         });
     }
-    let are_most_statuses_unknown = 2 * since.answers() < since.requests;
-    if are_most_statuses_unknown {
+    let report = node.traffic.report;
+    if !node.has_statuses() {
+        let usual_cause = if report.are_statuses_delayed {
+            "they have not arrived yet"
+        } else {
+            "no readable access log"
+        };
         gaps.push(Gap {
             effect: "status codes not measured",
-            cause: "no readable access log",
+            cause: report
+                .blind_spots
+                .statuses
+                .as_deref()
+                .unwrap_or(usual_cause),
         });
     }
     // Latency is estimated from the agent's polls of Kong's status (`readings`), and from how long
     // those polls had to wait.
     let is_latency_unknown = since.readings == 0 && since.waited_ms == 0 && baseline.readings == 0;
-    if is_latency_unknown {
+    let has_logged_times = node
+        .routes
+        .is_some_and(|routes| routes.all.since(routes.node_time(node.changed_at)).timed > 0);
+    if is_latency_unknown && !has_logged_times {
         gaps.push(Gap {
             effect: "time not measured",
             cause: "no Status or Admin API",
@@ -121,6 +136,25 @@ fn find_gaps(node: &JudgedNode<'_>) -> Vec<Gap> {
         });
     }
     gaps
+}
+
+/// Names the nodes that have statuses but no routes for them, with the cause on the first one.
+pub(super) fn describe_unknown_routes(nodes: &[JudgedNode<'_>]) -> Option<String> {
+    let blind_nodes: Vec<_> = nodes
+        .iter()
+        .filter(|node| node.count_requests() > 0 && node.has_statuses() && !node.counts_by_route())
+        .collect();
+    let routes = blind_nodes.first()?.routes;
+    let cause = routes.and_then(|routes| routes.watched.unknown.as_deref());
+    let names: Vec<_> = blind_nodes
+        .iter()
+        .map(|node| node.traffic.node.as_str())
+        .collect();
+    Some(format!(
+        "routes not told apart on {} ({})",
+        join_names(&names),
+        cause.unwrap_or("no figures from the agent")
+    ))
 }
 
 /// Names the nodes whose agents sent no traffic figures, if there are any.

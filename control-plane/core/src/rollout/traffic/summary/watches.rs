@@ -3,21 +3,24 @@
 //! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the
 //! agent has counted since it loaded the release. *Probes* are the agent's own test requests.
 //!
-//! The summary is a list of clauses, such as "120 requests, no errors; 2 probes passed".
+//! The summary is a list of clauses, such as "120 requests, no Lua errors; 2 probes passed".
 
 use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural::count;
+use kctl_shared::spec::KongRole;
 use kctl_shared::traffic::{LuaError, Watch};
 
 use super::measurements::{
-    UnreadableLog, describe_measurements, describe_unmeasured, describe_unreadable_logs,
+    UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
+    describe_unreadable_logs,
 };
-use super::{OLDER_MEMBER, UNCHECKED};
+use super::routes::RouteCoverage;
+use super::{NO_LUA_ERRORS, OLDER_MEMBER, UNCHECKED, describe_all_requests};
 use crate::rollout::PlanningRound;
 use crate::rollout::fleet::Liveness;
-use crate::rollout::traffic::node_traffic::JudgedNode;
+use crate::rollout::traffic::judged_node::JudgedNode;
 use crate::rollout::traffic::release::ReleaseTraffic;
 use crate::rollout::traffic::wave::{is_plugin_in_use, passed_waves, reported_watch};
 use crate::rollout::traffic::{lua_errors, traffic_report};
@@ -94,43 +97,99 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
         .flat_map(|watch| &watch.errors)
         .partition(|error| lua_errors::has_plugin(error));
 
-    let mut clauses = Vec::new();
+    let (judged_nodes, unmeasured_nodes) = judge_nodes(round, &coverage.watched_nodes);
+    let routes = RouteCoverage::collect(round.state, &judged_nodes);
+    let has_probes = !round.operation.policy.probes.is_empty();
+    let mut clauses = match &routes {
+        Some(routes) if routes.is_unvisited() => {
+            let request = if has_probes {
+                "client's request"
+            } else {
+                "request"
+            };
+            let ran = if routes.may_lack_requests {
+                "was seen to run"
+            } else {
+                "ran"
+            };
+            vec![format!(
+                "no {request} {ran} the plugin on {}",
+                routes.name_routes()
+            )]
+        }
+        Some(routes) => routes.describe_requests(),
+        None => Vec::new(),
+    };
     if !watches.is_empty() {
-        clauses.push(describe_requests_and_errors(round, watches, &plugin_errors));
+        let errors = describe_plugin_errors(round, &plugin_errors);
+        clauses.push(describe_whole_nodes(
+            round,
+            watches,
+            &judged_nodes,
+            errors,
+            &clauses,
+        ));
     }
     clauses.extend(describe_timer_errors(&timer_errors));
     clauses.extend(describe_unreadable_logs(&coverage.unreadable_logs));
-    clauses.extend(describe_timelines(round, &coverage.watched_nodes));
+    clauses.extend(describe_measurements(&judged_nodes, routes.as_ref()));
+    clauses.extend(describe_unmeasured(&unmeasured_nodes));
+    if !is_plugin_in_use(round) {
+        return clauses;
+    }
+    clauses.extend(describe_unknown_routes(&judged_nodes));
+
+    // Only `plugin install` has that option.
+    let could_probe = !has_probes && round.operation.undo_to.is_none() && !round.operation.adopt;
+    let has_run = routes.is_some_and(|routes| routes.has_certain_requests());
+    let has_proxy = judged_nodes.iter().any(|node| {
+        round
+            .fleet
+            .status(node.traffic.node)
+            .is_some_and(|status| status.kong.role != KongRole::ControlPlane)
+    });
+    if could_probe && has_proxy && !has_run {
+        clauses.push("to check the plugin with a request, use --probe".to_owned());
+    }
     clauses
 }
 
-fn describe_requests_and_errors(
+/// Describes all requests of the nodes, and the plugin's `errors`.
+fn describe_whole_nodes(
     round: &PlanningRound<'_>,
     watches: &[&Watch],
-    errors: &[&LuaError],
+    judged_nodes: &[JudgedNode<'_>],
+    errors: Option<String>,
+    route_clauses: &[String],
 ) -> String {
-    let errors = describe_plugin_errors(round, errors);
-    if let Some(no_traffic) = describe_missing_traffic(round, watches) {
-        // Without traffic, "no errors" would claim a check that did not happen.
-        return match errors {
-            Some(errors) => format!("{no_traffic}, {errors}"),
-            None => no_traffic.into(),
-        };
-    }
-
-    let requests = match watches
-        .iter()
-        .filter_map(|watch| watch.requests)
-        .sum::<u64>()
-    {
-        0 => "requests not counted (no access log or Status API)".into(),
-        requests => count(requests, "request"),
+    // A watch begins only with the proof, whereas routes are counted from the reload.
+    let watched: u64 = watches.iter().filter_map(|watch| watch.requests).sum();
+    let requests = if route_clauses.is_empty() {
+        watched
+    } else {
+        watched.max(judged_nodes.iter().map(JudgedNode::count_requests).sum())
     };
-    format!("{requests}, {}", errors.as_deref().unwrap_or("no errors"))
+    let missing_traffic = describe_missing_traffic(round, watches, requests);
+    match (missing_traffic, errors) {
+        // Without traffic, "no Lua errors" would claim a check that did not happen.
+        (Some(no_traffic), None) => no_traffic.to_owned(),
+        (Some(no_traffic), Some(errors)) => format!("{no_traffic}, {errors}"),
+        (None, errors) => {
+            let requests = match requests {
+                0 => "requests not counted (no access log or Status API)".to_owned(),
+                requests => describe_all_requests(requests, route_clauses),
+            };
+            format!("{requests}, {}", errors.as_deref().unwrap_or(NO_LUA_ERRORS))
+        }
+    }
 }
 
 /// Says that no request has run the release, if that is known.
-fn describe_missing_traffic(round: &PlanningRound<'_>, watches: &[&Watch]) -> Option<&'static str> {
+fn describe_missing_traffic(
+    round: &PlanningRound<'_>,
+    watches: &[&Watch],
+    requests: u64,
+) -> Option<&'static str> {
     let steps = &round.operation.steps;
     // An undo re-creates the plugin's configurations only in its last step, `Attach`. Until then,
     // Kong runs the plugin for no request.
@@ -138,7 +197,7 @@ fn describe_missing_traffic(round: &PlanningRound<'_>, watches: &[&Watch]) -> Op
         Some("no traffic seen (the configurations came back last); check with kctl status")
     } else if !is_plugin_in_use(round) {
         Some("no traffic seen (the plugin has no configurations)")
-    } else if watches.iter().all(|watch| watch.requests == Some(0)) {
+    } else if requests == 0 && watches.iter().all(|watch| watch.requests.is_some()) {
         Some("no traffic seen")
     } else {
         None
@@ -157,7 +216,7 @@ fn describe_plugin_errors(round: &PlanningRound<'_>, errors: &[&LuaError]) -> Op
         .find(|error| lua_errors::is_new_in_release(round, error));
     Some(match new_error {
         Some(error) => format!("{total}, such as {}", error.message()),
-        None => format!("no new errors ({total} that the former release had too)"),
+        None => format!("no new Lua errors ({total} that the former release had too)"),
     })
 }
 
@@ -170,26 +229,22 @@ fn describe_timer_errors(errors: &[&LuaError]) -> Option<String> {
     ))
 }
 
-/// Describes the nodes' *timelines*: their counts of answers before and after the change.
-fn describe_timelines(round: &PlanningRound<'_>, nodes: &[&NodeId]) -> Vec<String> {
+/// Returns the nodes that can be judged, and the names of the others.
+fn judge_nodes<'a>(
+    round: &PlanningRound<'a>,
+    nodes: &[&'a NodeId],
+) -> (Vec<JudgedNode<'a>>, Vec<&'a str>) {
     let release = ReleaseTraffic::of_round(round);
     let mut judged_nodes = Vec::new();
     let mut unmeasured_nodes = Vec::new();
     for node in nodes {
-        match release.changed.get(node) {
-            Some(changed) => judged_nodes.push(JudgedNode {
-                traffic: changed.traffic,
-                changed_at: changed.loaded_at,
-                findings: release.judge(node),
-            }),
+        match release.judge(node) {
+            Some(judged) => judged_nodes.push(judged),
             // Older agents report a watch, but no timeline.
             None => unmeasured_nodes.push(node.as_str()),
         }
     }
-
-    let mut clauses = describe_measurements(&judged_nodes);
-    clauses.extend(describe_unmeasured(&unmeasured_nodes));
-    clauses
+    (judged_nodes, unmeasured_nodes)
 }
 
 fn describe_probes(watches: &[&Watch]) -> String {

@@ -7,7 +7,7 @@
 use kctl_shared::plural;
 use kctl_shared::timeline::Counts;
 
-use super::{Certainty, Change, Finding, Harm, measure_baseline, measure_just_before};
+use super::{Certainty, Change, Finding, Harm, Patience, measure_baseline, measure_just_before};
 
 /// Crashes must exceed those of the baseline, and those of the peers, by this factor.
 const CRASH_FACTOR: u64 = 4;
@@ -49,6 +49,7 @@ pub(super) fn find_crashes(change: Change<'_>) -> Option<Finding> {
     Some(Finding {
         harm: Harm::Crashes,
         certainty,
+        patience: Patience::OfNode,
         figures,
     })
 }

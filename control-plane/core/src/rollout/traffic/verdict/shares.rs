@@ -15,15 +15,16 @@
 //!
 //! Only a clear rise stops a change; a suspected one makes the leader watch for longer. The counts
 //! come in *slices* of time, which grow with age. A [`Significance`] says how surely chance must be
-//! ruled out: `Waived` (not at all), `Weak`, `Strong` or `Conclusive`. See [`super::statistics`].
+//! ruled out: `Waived` (not at all), `Weak`, `Strong` or `Conclusive`.
 
 use kctl_shared::plural;
+use kctl_shared::statistics::{Share, Significance};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
-use super::statistics::{Share, Significance};
 use super::{
-    Certainty, Change, Finding, Harm, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before,
+    Certainty, Change, Finding, Harm, MIN_BASELINE_ANSWERS, Patience, measure_baseline,
+    measure_just_before,
 };
 
 /// The share of 5xx must rise by this much, because traffic is never quite the same for two
@@ -48,19 +49,19 @@ const PEER_RISE_FACTOR: f64 = 2.0;
 /// The same if the peers' rise is itself significant, so that a shared cause is likely.
 const SIGNIFICANT_PEER_RISE_FACTOR: f64 = 5.0;
 /// Peers with few requests get this long to show an outage. Then weaker evidence has to do.
-const PEER_GRACE_MS: u64 = 8_000;
+pub(super) const PEER_GRACE_MS: u64 = 8_000;
 /// After that time, a rise of this size needs only weak evidence against peers without errors.
 const LARGE_RISE: f64 = 0.2;
 
 /// A lasting rise shows both in a last window of this length, and before it.
-const RECENT_WINDOW_MS: u64 = 1_500;
+pub(super) const RECENT_WINDOW_MS: u64 = 1_500;
 /// A rise is fading if the last window shows no more than the whole rise divided by this.
-const FADING_DIVISOR: f64 = 3.0;
+pub(super) const FADING_DIVISOR: f64 = 3.0;
 
 /// Bots add requests: answers come at more than this multiple of their former rate.
 const BOTS_MIN_ANSWER_RATE: f64 = 1.25;
 /// Bots take no successes away: these keep more than this part of their former rate.
-const BOTS_MIN_SUCCESS_RATE: f64 = 0.75;
+pub(super) const BOTS_MIN_SUCCESS_RATE: f64 = 0.75;
 /// The same for the last seconds, where a collapse shows first. So short a window varies more.
 const BOTS_MIN_RECENT_SUCCESS_RATE: f64 = 0.25;
 
@@ -80,6 +81,7 @@ pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
     Some(Finding {
         harm,
         certainty,
+        patience: Patience::OfNode,
         figures,
     })
 }
@@ -98,6 +100,7 @@ pub(super) fn find_rejections(change: Change<'_>) -> Option<Finding> {
     Some(Finding {
         harm: Harm::Rejections,
         certainty,
+        patience: Patience::OfNode,
         figures: rise.figures,
     })
 }
@@ -172,13 +175,24 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
     let peers_since = measure_peers_since(change, class);
     let baseline = choose_baseline(own_baseline, peers_since, class)?;
 
-    if !since.exceeds(baseline, class.margin(), Significance::Weak) {
+    // The margin allows for drift, and 5xx that never occurred here or on a peer cannot drift.
+    let is_unprecedented = class != ErrorClass::All4xx
+        && baseline.hits == 0
+        && peers_since.hits == 0
+        && peers_since.total > 0;
+    let margin = if is_unprecedented {
+        0.0
+    } else {
+        class.margin()
+    };
+    if !since.exceeds(baseline, margin, Significance::Weak) {
         return None;
     }
 
     let evidence = Evidence {
         change,
         class,
+        margin,
         baseline,
         since,
         comparable: class.share_in(change.comparable_history().since(change.from)),
@@ -193,7 +207,7 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
         Certainty::Suspected
     };
 
-    let figures = describe_rise(class, since, own_baseline, peers_since);
+    let figures = describe_rise(class.name(), since, own_baseline, peers_since);
     Some(Rise { certainty, figures })
 }
 
@@ -256,6 +270,7 @@ fn choose_baseline(own_baseline: Share, peers_since: Share, class: ErrorClass) -
 struct Evidence<'a> {
     change: Change<'a>,
     class: ErrorClass,
+    margin: f64,
     baseline: Share,
     /// The node's share since the change.
     since: Share,
@@ -267,32 +282,22 @@ struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Whether the peers' share rose by enough to account for the rise on this node.
     fn is_explained_by_peers(&self) -> bool {
-        if self.peers_since.total == 0 {
-            return false;
-        }
-        let margin = self.class.margin();
-        let is_significant =
-            self.peers_since
-                .exceeds(self.peers_baseline, margin, Significance::Strong);
-        let factor = if is_significant {
-            SIGNIFICANT_PEER_RISE_FACTOR
-        } else {
-            PEER_RISE_FACTOR
-        };
-
-        let peer_rise = self.peers_since.rise_over(self.peers_baseline).max(0.0);
-        factor * peer_rise >= self.since.rise_over(self.baseline)
+        let rise = self.since.rise_over(self.baseline);
+        is_shared_by_peers(
+            rise,
+            self.peers_baseline,
+            self.peers_since,
+            self.class.margin(),
+        )
     }
 
     /// Whether chance is ruled out as the cause of the rise over the baseline.
     fn is_conclusive(&self) -> bool {
-        let margin = self.class.margin();
         self.comparable.hits >= MIN_ERRORS_TO_PROVE
             && self
                 .comparable
-                .exceeds(self.baseline, margin, Significance::Conclusive)
+                .exceeds(self.baseline, self.margin, Significance::Conclusive)
     }
 
     /// Whether the node does significantly worse than its peers at the same time. Peers with few
@@ -350,21 +355,30 @@ impl Evidence<'_> {
         let recent = self.class.share_in(history.last(RECENT_WINDOW_MS));
 
         let whole_rise = self.comparable.rise_over(self.baseline);
-        earlier.exceeds(self.baseline, self.class.margin(), Significance::Weak)
+        earlier.exceeds(self.baseline, self.margin, Significance::Weak)
             && recent.rise_over(self.baseline) > whole_rise / FADING_DIVISOR
     }
 }
 
+/// Whether the peers' share rose by enough to account for a `rise` on the changed node.
+pub(super) fn is_shared_by_peers(rise: f64, before: Share, since: Share, margin: f64) -> bool {
+    if since.total == 0 {
+        return false;
+    }
+    let factor = if since.exceeds(before, margin, Significance::Strong) {
+        SIGNIFICANT_PEER_RISE_FACTOR
+    } else {
+        PEER_RISE_FACTOR
+    };
+    factor * since.rise_over(before).max(0.0) >= rise
+}
+
 /// For example: "45 of 46 answers were 5xx since the change, 0 of 178 before, 0 of 137 on other
 /// nodes".
-fn describe_rise(class: ErrorClass, since: Share, own_baseline: Share, peers: Share) -> String {
+pub(super) fn describe_rise(kind: &str, since: Share, own_baseline: Share, peers: Share) -> String {
     let answers = plural::count(since.total, "answer");
     let were = plural::verb(since.hits, "were");
-    let mut figures = format!(
-        "{} of {answers} {were} {} since the change",
-        since.hits,
-        class.name()
-    );
+    let mut figures = format!("{} of {answers} {were} {kind} since the change", since.hits);
     for (share, place) in [(own_baseline, "before"), (peers, "on other nodes")] {
         if share.total > 0 {
             figures += &format!(", {} of {} {place}", share.hits, share.total);
@@ -374,7 +388,7 @@ fn describe_rise(class: ErrorClass, since: Share, own_baseline: Share, peers: Sh
 }
 
 /// Whether the 4xx answer additional requests, while about as many requests succeed as before.
-fn is_wave_of_bots(change: Change<'_>) -> bool {
+pub(super) fn is_wave_of_bots(change: Change<'_>) -> bool {
     let baseline = measure_baseline(change.node, change.at);
     let since = change.node.since(change.from);
     let recent = change.node.last(JUST_BEFORE_MS);

@@ -10,7 +10,8 @@
 //! Slowness that peers share is *explained*. Otherwise, lasting slowness is *clear* and stops the
 //! change, while brief slowness is *suspected* and only prolongs the watch.
 //!
-//! Latency is not measured directly: [`estimate`] derives it from the requests in flight.
+//! [`estimate`] derives the latency from the requests in flight, so this needs no access log. Times
+//! from that log are judged in [`super::routes`].
 
 mod baseline;
 mod chance;
@@ -21,8 +22,9 @@ mod windows;
 use kctl_shared::evidence::format_latency;
 use kctl_shared::timeline::Counts;
 
-use super::{Certainty, Change, Finding, Harm};
+use super::{Certainty, Change, Finding, Harm, Patience};
 use baseline::Baseline;
+pub(super) use baseline::find_slow_limit_ms;
 pub use estimate::estimate_latency_ms;
 use peers::{LatencyRise, find_largest_peer_rise, is_hanging_alone};
 use windows::{
@@ -68,6 +70,7 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
     Some(Finding {
         harm: Harm::Slowness,
         certainty,
+        patience: Patience::OfNode,
         figures: describe_slowness(window, &baseline, rise, peer_rise),
     })
 }

@@ -31,6 +31,11 @@ const MIN_ADDED_SERVICE_MS: f64 = 40.0;
 /// Alternatively, the wait for a worker must grow by this much.
 const MIN_ADDED_WAIT_MS: f64 = 250.0;
 
+/// From which time on a request is slow, if requests took `usual_ms` before.
+pub fn find_slow_limit_ms(usual_ms: f64) -> f64 {
+    (SLOWDOWN_FACTOR * usual_ms).max(usual_ms + MIN_ADDED_SERVICE_MS)
+}
+
 /// The node's traffic before the change, against which a window is slow or not.
 pub(super) struct Baseline {
     counts: Counts,

@@ -1,0 +1,89 @@
+//! One node with the findings about a change, and what its measurements of that change cover.
+
+use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, RouteTraffic};
+use kctl_shared::time::Timestamp;
+
+use super::node_traffic::NodeTraffic;
+use super::verdict::routes::NodeRoutes;
+use super::verdict::{Finding, Harm};
+use super::watch::{ROUTE_REQUESTS, RouteWatch, WatchLength, predict_requests};
+
+pub(super) struct JudgedNode<'a> {
+    pub traffic: NodeTraffic<'a>,
+    /// `None` unless the agent reports on the routes of the change.
+    pub routes: Option<NodeRoutes<'a>>,
+    pub changed_at: Timestamp,
+    /// Since when all requests meet the change.
+    pub served_at: Timestamp,
+    /// Gravest first.
+    pub findings: Vec<Finding>,
+}
+
+impl<'a> JudgedNode<'a> {
+    /// Counts all requests of the node since the change.
+    pub fn count_requests(&self) -> u64 {
+        let since = self.traffic.history.since(self.changed_at);
+        since.requests.max(since.answers())
+    }
+
+    /// Whether the statuses of the requests since the change are known, or of a fair sample.
+    pub fn has_statuses(&self) -> bool {
+        let report = self.traffic.report;
+        let since = self.traffic.history.since(self.changed_at);
+        if report.are_statuses_delayed && report.blind_spots.statuses.is_none() {
+            return since.answers() > 0;
+        }
+        2 * since.answers() >= since.requests
+    }
+
+    pub fn counts_by_route(&self) -> bool {
+        self.has_statuses()
+            && self
+                .routes
+                .is_some_and(|routes| routes.watched.unknown.is_none())
+    }
+
+    /// Lists the routes whose past promises enough requests for a verdict within `ms`.
+    pub fn list_steady_routes(
+        &self,
+        ms: u64,
+    ) -> impl Iterator<Item = (&'a RouteKey, &'a RouteTraffic)> {
+        self.routes.into_iter().flat_map(move |node| {
+            node.watched.listed.iter().filter(move |(_, route)| {
+                predict_requests(node, &route.series, self.changed_at, ms) >= ROUTE_REQUESTS
+            })
+        })
+    }
+
+    /// Whether the change waits for requests on its routes, after `watched_ms` of waiting.
+    /// Suspected harm extends the wait if it `is_relevant`.
+    pub fn awaits_routes(
+        &self,
+        length: WatchLength,
+        watched_ms: u64,
+        now: Timestamp,
+        is_relevant: impl Fn(Harm) -> bool,
+    ) -> bool {
+        let Some(node) = self.routes else {
+            let is_looking_routes_up = self.traffic.report.routes.is_some();
+            let limit_ms = match length {
+                WatchLength::Full => ROUTE_WATCH_MS,
+                WatchLength::Brief => length.limit_ms(),
+            };
+            return is_looking_routes_up
+                && self.traffic.is_busy(self.changed_at, now)
+                && watched_ms < limit_ms;
+        };
+        let watch = RouteWatch {
+            node,
+            length,
+            changed_at: self.changed_at,
+            served_at: self.served_at,
+            watched_ms,
+            now,
+        };
+        let mut findings = self.findings.iter();
+        watch
+            .is_open(|| findings.any(|finding| finding.awaits_route() && is_relevant(finding.harm)))
+    }
+}

@@ -1,0 +1,250 @@
+//! The clauses of a traffic summary about the routes of a change, such as "41 requests on 2 of its
+//! 5 routes, served as before".
+//!
+//! A request is *certain* if the change has surely affected it. Other requests are judged too, but
+//! are never claimed for the plugin.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::attention::join_names;
+use kctl_shared::plural::count;
+use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
+use kctl_shared::statistics::{Share, Significance};
+
+use crate::rollout::traffic::judged_node::JudgedNode;
+use crate::rollout::traffic::verdict::routes::{DRASTIC, NodeRoutes};
+use crate::rollout::traffic::verdict::{Finding, Harm};
+use crate::state::model::ClusterState;
+
+/// The figures of all nodes that count by route.
+#[derive(Default)]
+pub(super) struct RouteCoverage<'a> {
+    route_count: u32,
+    /// The certain requests since the change.
+    since: RouteCounts,
+    /// The routes that have had requests since the change.
+    visited: BTreeMap<RouteKey, VisitedRoute<'a>>,
+    omits_routes: bool,
+    /// Some node has had requests without counting them by route.
+    has_blind_node: bool,
+    has_findings: bool,
+    /// The routes that had steady requests before the change. Requests that hang leave no line.
+    expected: BTreeMap<RouteKey, &'a str>,
+    /// Some requests may be missing from the figures: they are in a buffer, or have no metrics.
+    pub may_lack_requests: bool,
+    missing_hosts: Option<&'a str>,
+    missing_times: Option<&'a str>,
+}
+
+struct VisitedRoute<'a> {
+    label: &'a RouteLabel,
+    before: RouteCounts,
+    since: RouteCounts,
+}
+
+impl<'a> RouteCoverage<'a> {
+    /// Returns `None` unless some node knows routes of the change.
+    pub fn collect(state: &ClusterState, nodes: &[JudgedNode<'a>]) -> Option<Self> {
+        let mut coverage = Self::default();
+        for node in nodes {
+            coverage.has_findings |= node.findings.iter().any(is_worth_reporting);
+            coverage.has_blind_node |= node.count_requests() > 0 && !node.counts_by_route();
+            if let Some(routes) = node.routes {
+                coverage.add_node(state, node, routes);
+            }
+        }
+        (coverage.route_count > 0).then_some(coverage)
+    }
+
+    fn add_node(&mut self, state: &ClusterState, node: &JudgedNode<'a>, routes: NodeRoutes<'a>) {
+        let watched = routes.watched;
+        let served_at = routes.node_time(node.served_at);
+        self.route_count = self.route_count.max(watched.route_count);
+        self.since += watched.total.since(served_at);
+        self.omits_routes |= watched.omits_routes;
+
+        self.may_lack_requests |= routes.report.are_statuses_delayed;
+        if routes.all.since(served_at).answers() > 0 {
+            let steady_routes = node.list_steady_routes(routes.measured_at.since(node.served_at));
+            self.expected
+                .extend(steady_routes.map(|(key, route)| (*key, route.label.name.as_str())));
+        }
+
+        let blind_spots = &routes.report.blind_spots;
+        self.missing_hosts = self.missing_hosts.or(blind_spots.hosts.as_deref());
+        self.missing_times = self.missing_times.or(blind_spots.times.as_deref());
+
+        let reverted = node.traffic.list_reverted_effects(state, node.changed_at);
+        for (key, route) in &watched.listed {
+            let since = route.series.since(served_at);
+            if since.answers() == 0 {
+                continue;
+            }
+            let visited = self.visited.entry(*key).or_insert(VisitedRoute {
+                label: &route.label,
+                before: RouteCounts::default(),
+                since: RouteCounts::default(),
+            });
+            visited.before += routes.measure_past(*key, node.changed_at, &reverted);
+            visited.since += since;
+        }
+    }
+
+    pub fn has_certain_requests(&self) -> bool {
+        self.since.answers() > 0
+    }
+
+    /// Whether it is known that the routes have had no request at all.
+    pub fn is_unvisited(&self) -> bool {
+        self.visited.is_empty()
+            && self.expected.is_empty()
+            && !self.has_certain_requests()
+            && !self.has_blind_node
+    }
+
+    /// "its route", "its 5 routes".
+    pub fn name_routes(&self) -> String {
+        match self.route_count {
+            1 => "its route".to_owned(),
+            routes => format!("its {routes} routes"),
+        }
+    }
+
+    /// Describes the certain requests, and then the other ones.
+    pub fn describe_requests(&self) -> Vec<String> {
+        let mut clauses = Vec::new();
+        if self.has_certain_requests() {
+            let requests = count(self.since.answers(), "request");
+            let mut clause = format!("{requests} on {}", self.name_visited_routes());
+            if let Some(service) = self.describe_service() {
+                clause += &format!(", {service}");
+            }
+            clauses.push(clause);
+        }
+
+        if let Some(name) = self.find_silent_route() {
+            clauses.push(format!(
+                "route {name} had steady requests before, and no answer since"
+            ));
+        }
+
+        let uncertain = || {
+            self.visited
+                .values()
+                .filter(|route| !route.label.is_certain)
+        };
+        let requests: u64 = uncertain().map(|route| route.since.answers()).sum();
+        if requests > 0 {
+            let cause = self
+                .missing_hosts
+                .unwrap_or("that depends on headers or consumers");
+            clauses.push(format!(
+                "cannot tell whether it applies to {} ({cause})",
+                count(requests, "request")
+            ));
+        }
+        clauses
+    }
+
+    fn find_silent_route(&self) -> Option<&'a str> {
+        let mut expected = self.expected.iter();
+        expected
+            .find(|(key, _)| !self.visited.contains_key(key))
+            .map(|(_, name)| *name)
+    }
+
+    fn certain_routes(&self) -> impl Iterator<Item = &VisitedRoute<'a>> {
+        self.visited.values().filter(|route| route.label.is_certain)
+    }
+
+    fn name_visited_routes(&self) -> String {
+        let routes = self.name_routes();
+        let distinct = self
+            .certain_routes()
+            .filter(|route| !route.label.is_ambiguous)
+            .count();
+        let is_exact = !self.omits_routes && distinct == self.certain_routes().count();
+        match distinct.max(1) {
+            visited if visited >= self.route_count as usize => routes,
+            visited if is_exact => format!("{visited} of {routes}"),
+            visited => format!("at least {visited} of {routes}"),
+        }
+    }
+
+    /// Says how the certain requests were served, unless a finding does.
+    fn describe_service(&self) -> Option<String> {
+        if self.has_findings || self.find_silent_route().is_some() {
+            return None;
+        }
+        let errors = u64::from(self.since.client_errors) + u64::from(self.since.server_errors);
+        let lacks_past = self
+            .certain_routes()
+            .all(|route| route.before.answers() == 0);
+        let has_new_errors = self.certain_routes().any(VisitedRoute::has_new_errors);
+        Some(if lacks_past {
+            format!("{errors} with 4xx or 5xx, none before to compare with")
+        } else if has_new_errors || self.have_errors_risen() {
+            format!("{errors} with 4xx or 5xx, no clear rise")
+        } else if self.certain_routes().any(VisitedRoute::has_improved) {
+            "with more successes than before".to_owned()
+        } else if self.since.successes == 0 {
+            // Such requests may have ended before they reached the plugin's work.
+            "without a success, as before".to_owned()
+        } else {
+            "served as before".to_owned()
+        })
+    }
+
+    /// Whether the routes together have more 4xx or 5xx, if only by too little for a finding.
+    fn have_errors_risen(&self) -> bool {
+        let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
+        let since: RouteCounts = self.certain_routes().map(|route| route.since).sum();
+        [
+            (since.client_errors, before.client_errors),
+            (since.server_errors, before.server_errors),
+        ]
+        .into_iter()
+        .any(|(errors_since, errors_before)| {
+            let base = Share::new(errors_before.into(), before.answers());
+            Share::new(errors_since.into(), since.answers()).exceeds(base, 0.0, Significance::Weak)
+        })
+    }
+
+    /// Names the routes on which a slow release would go unnoticed.
+    pub fn describe_missing_times(&self) -> Option<String> {
+        let cause = self.missing_times?;
+        let untimed = self
+            .visited
+            .values()
+            .filter(|route| u64::from(route.since.timed) < route.since.answers());
+        let mut names: Vec<_> = untimed.map(|route| route.label.name.as_str()).collect();
+        names.sort_unstable();
+        let routes = match names.len() {
+            0 => return None,
+            1 => format!("route {}", names[0]),
+            2 | 3 => format!("routes {}", join_names(&names)),
+            _ => "these routes".to_owned(),
+        };
+        Some(format!("time of {routes} not measured ({cause})"))
+    }
+}
+
+impl VisitedRoute<'_> {
+    /// Whether it has 5xx, or many 4xx, and had none before.
+    fn has_new_errors(&self) -> bool {
+        let rejections = Share::new(self.since.client_errors.into(), self.since.answers());
+        (self.before.server_errors == 0 && self.since.server_errors > 0)
+            || (self.before.client_errors == 0 && rejections.ratio() >= DRASTIC)
+    }
+
+    fn has_improved(&self) -> bool {
+        let [since, before] = [self.since, self.before]
+            .map(|counts| Share::new(counts.successes.into(), counts.answers()));
+        since.exceeds(before, DRASTIC, Significance::Strong)
+    }
+}
+
+/// The first moments after a reload are always slow, so the suspicion of that on a node is no news.
+pub(super) fn is_worth_reporting(finding: &Finding) -> bool {
+    finding.harm != Harm::Slowness || !finding.is_suspected() || finding.awaits_route()
+}

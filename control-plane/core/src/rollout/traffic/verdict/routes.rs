@@ -1,0 +1,255 @@
+//! Decides whether the clients of some routes are served worse since a change.
+//!
+//! [`judge_routes`] looks at the routes that the change affects in two ways:
+//!
+//! - Together, they get the verdict of a whole node, [`super::shares`]. It finds small rises, but
+//!   needs several requests a second.
+//! - Each of them, and their sum, is tested for a *drastic* rise; see [`rise`]. That needs only a
+//!   handful of requests, however rarely they come.
+//!
+//! Times in a [`RouteChange`] are on the leader's clock, and those in a [`Series`] on its node's.
+
+mod fisher;
+mod past;
+mod rise;
+mod symptom;
+
+use std::ops::Range;
+
+use kctl_shared::routes::{RouteCounts, RouteKey, RouteReport, Series, Span, WatchedRoutes};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, Slice, Timeline};
+use kctl_shared::traffic::TrafficReport;
+
+use super::{Change, Finding, Harm, has_success_rate_risen, measure_baseline, shares};
+use past::Stretch;
+pub use rise::{DRASTIC, MIN_ROUTE_ANSWERS};
+use symptom::Symptom;
+
+/// The verdict of a whole node is calibrated for requests that come at least this often.
+const MAX_MEAN_PAUSE_MS: u64 = 250;
+
+/// One node's figures on the routes of a change.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeRoutes<'a> {
+    pub report: &'a TrafficReport,
+    pub all: &'a Series,
+    pub watched: &'a WatchedRoutes,
+    /// The end of the report's timeline, on the leader's clock.
+    pub measured_at: Timestamp,
+}
+
+/// The requests that one test is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Subject {
+    Route(RouteKey),
+    /// All routes of the change.
+    Total,
+    /// Every request of the node.
+    Node,
+}
+
+impl<'a> NodeRoutes<'a> {
+    /// Returns `None` unless the agent reports on the watch with this `key`.
+    pub fn of(report: &'a TrafficReport, key: &str, measured_at: Timestamp) -> Option<Self> {
+        let RouteReport { all, watches } = report.routes.as_ref()?;
+        Some(Self {
+            report,
+            all,
+            watched: watches.get(key)?,
+            measured_at,
+        })
+    }
+
+    /// Converts a time of the leader's clock to the node's.
+    pub fn node_time(&self, time: Timestamp) -> Timestamp {
+        convert_to_node_time(self.report, self.measured_at, time)
+    }
+
+    /// Up to when the series are complete, on the leader's clock.
+    fn complete_until(&self) -> Timestamp {
+        if !self.report.are_statuses_delayed {
+            return self.measured_at;
+        }
+        let latest = self
+            .all
+            .spans
+            .last()
+            .map(|span| span.last)
+            .unwrap_or_default();
+        self.measured_at
+            .minus_ms(self.report.timeline.until.since(latest))
+    }
+
+    /// The node's last answer before the change at `at`, on its own clock. A node may be drained
+    /// for a change, and that time says nothing about the rate of requests.
+    pub fn last_answer_before(&self, at: Timestamp) -> Timestamp {
+        let at = self.node_time(at);
+        let (earlier, _) = self.all.split_at(at);
+        earlier.last().map_or(at, |span| span.last.min(at))
+    }
+
+    /// Sums the answers that show how a route was served when the change came.
+    pub fn measure_past(
+        self,
+        key: RouteKey,
+        at: Timestamp,
+        reverted: &[Range<Timestamp>],
+    ) -> RouteCounts {
+        let past = past::collect(self, Subject::Route(key), at, reverted);
+        let past = past::cut_at_last_turn(&past, Symptom::ServerErrors);
+        Stretch::sum(past::cut_at_last_turn(past, Symptom::Rejections)).counts
+    }
+
+    fn spans(&self, subject: Subject) -> &'a [Span] {
+        match subject {
+            Subject::Route(key) => self
+                .watched
+                .listed
+                .get(&key)
+                .map_or(&[], |route| &route.series.spans),
+            Subject::Total => &self.watched.total.spans,
+            Subject::Node => &self.all.spans,
+        }
+    }
+
+    /// The node's timeline with only the answers of the change's routes.
+    fn build_timeline(&self) -> Timeline {
+        let Timeline { until, slices } = &self.report.timeline;
+        let mut slices = slices.clone();
+        let mut spans = self.watched.total.spans.iter().rev().peekable();
+        let mut start = *until;
+        for slice in slices.iter_mut().rev() {
+            let Counts { ms, outage_ms, .. } = slice.counts;
+            start = start.minus_ms(ms);
+            let mut counts = Counts {
+                ms,
+                outage_ms,
+                ..Counts::default()
+            };
+            while let Some(span) = spans.next_if(|span| find_middle(span) > start) {
+                counts += span.counts.into();
+            }
+            *slice = Slice { counts, ..*slice };
+        }
+        Timeline {
+            until: *until,
+            slices,
+        }
+    }
+}
+
+/// Converts a `time` of the leader's clock, by which `report` was `measured_at`, to the node's.
+pub fn convert_to_node_time(
+    report: &TrafficReport,
+    measured_at: Timestamp,
+    time: Timestamp,
+) -> Timestamp {
+    let until = report.timeline.until;
+    until
+        .plus_ms(time.since(measured_at))
+        .minus_ms(measured_at.since(time))
+}
+
+fn find_middle(span: &Span) -> Timestamp {
+    span.first.plus_ms(span.last.since(span.first) / 2)
+}
+
+/// Like a [`Change`], for the routes that it affects.
+#[derive(Clone, Copy, Debug)]
+pub struct RouteChange<'a> {
+    pub node: NodeRoutes<'a>,
+    pub at: Timestamp,
+    pub from: Timestamp,
+    pub peers: &'a [NodeRoutes<'a>],
+    /// When earlier changes were in effect that were rolled back or undone.
+    pub reverted: &'a [Range<Timestamp>],
+}
+
+/// Finds everything that is or may be worse on the routes since the change.
+pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
+    let listed = &change.node.watched.listed;
+    let comparisons = count_comparisons(change);
+
+    let mut findings = Vec::new();
+    for (key, route) in listed {
+        for finding in rise::find_rises(change, Subject::Route(*key), comparisons) {
+            findings.push(locate(finding, &format!("route {}", route.label.name)));
+        }
+    }
+
+    let mut of_total = judge_as_node(change);
+    let place = match listed.first_key_value() {
+        Some((_, route)) if listed.len() == 1 => format!("route {}", route.label.name),
+        _ => {
+            of_total.extend(rise::find_rises(change, Subject::Total, comparisons));
+            "its routes".to_owned()
+        }
+    };
+    findings.extend(of_total.into_iter().map(|finding| locate(finding, &place)));
+    findings.extend(rise::find_rises(change, Subject::Node, comparisons));
+    findings
+}
+
+/// Counts the routes that could raise a false alarm.
+fn count_comparisons(change: RouteChange<'_>) -> u64 {
+    let watched = change.node.watched;
+    if watched.omits_routes {
+        return u64::from(watched.route_count).max(watched.listed.len() as u64);
+    }
+    let from = change.node.node_time(change.from);
+    let routes = watched.listed.values();
+    let visited = routes.filter(|route| route.series.since(from).answers() > 0);
+    visited.count().max(1) as u64
+}
+
+fn locate(finding: Finding, place: &str) -> Finding {
+    Finding {
+        figures: format!("on {place}, {}", finding.figures),
+        ..finding
+    }
+}
+
+/// Judges the statuses of all routes together as if they were a node of their own.
+fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
+    let RouteChange { node, at, from, .. } = change;
+    let since = node.watched.total.since(node.node_time(from));
+    if since.client_errors == 0 && since.server_errors == 0 {
+        return Vec::new();
+    }
+    let timeline = node.build_timeline();
+    let history = timeline
+        .ending_at(node.measured_at)
+        .up_to(node.complete_until());
+    let baseline = measure_baseline(history, at);
+    let is_busy = baseline.requests.saturating_mul(MAX_MEAN_PAUSE_MS) > baseline.ms;
+    if !is_busy || has_success_rate_risen(history, at) {
+        return Vec::new();
+    }
+
+    let timelines: Vec<_> = change
+        .peers
+        .iter()
+        .map(NodeRoutes::build_timeline)
+        .collect();
+    let peers: Vec<_> = timelines
+        .iter()
+        .zip(change.peers)
+        .map(|(timeline, peer)| {
+            timeline
+                .ending_at(peer.measured_at)
+                .up_to(peer.complete_until())
+        })
+        .collect();
+    let change = Change {
+        node: history,
+        at,
+        from,
+        peers: &peers,
+    };
+    let mut findings = Vec::from_iter(shares::find_server_errors(change));
+    findings.extend(shares::find_rejections(change));
+    // A single client on one node can outweigh all others of a few routes, so peers cannot tell.
+    findings.retain(|finding| finding.harm != Harm::Rejections || !shares::is_wave_of_bots(change));
+    findings
+}

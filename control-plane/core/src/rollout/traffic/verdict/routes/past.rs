@@ -1,0 +1,140 @@
+//! Selects the part of a route's past that shows how it was served when the change came.
+//!
+//! A small route needs a long past, and much may have happened in it: a release that was rolled
+//! back, a new configuration, the start or the end of an outage.
+
+use std::ops::Range;
+
+use kctl_shared::routes::{RouteCounts, Span};
+use kctl_shared::statistics::Share;
+use kctl_shared::time::Timestamp;
+
+use super::symptom::Symptom;
+use super::{MIN_ROUTE_ANSWERS, NodeRoutes, Subject, find_middle};
+use crate::rollout::traffic::verdict::BASELINE_MS;
+
+/// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
+const SUFFICIENT_ANSWERS: u64 = 100;
+/// A share has *turned* where its two sides differ by this much, and by this G statistic. One error
+/// after 60 successes is enough, because it may be the start of an outage.
+const MIN_TURN: f64 = 0.1;
+const MIN_TURN_G: f64 = 10.0;
+
+/// Answers, and the time in which they came.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stretch {
+    pub counts: RouteCounts,
+    pub ms: u64,
+}
+
+impl Stretch {
+    pub fn successes_per_ms(self) -> f64 {
+        f64::from(self.counts.successes) / self.ms.max(1) as f64
+    }
+
+    pub fn sum(stretches: &[Self]) -> Self {
+        let mut sum = Self::default();
+        for stretch in stretches {
+            sum.counts += stretch.counts;
+            sum.ms = sum.ms.saturating_add(stretch.ms);
+        }
+        sum
+    }
+}
+
+/// Lists the stretches before the change at `at`, newest first, without the `reverted` periods.
+pub(super) fn collect(
+    node: NodeRoutes<'_>,
+    subject: Subject,
+    at: Timestamp,
+    reverted: &[Range<Timestamp>],
+) -> Vec<Stretch> {
+    let changed_at = node.node_time(at);
+    let mut end = node.last_answer_before(at);
+    let mut past = Vec::new();
+    let mut total = Stretch::default();
+    for span in node.spans(subject).iter().rev() {
+        let middle = find_middle(span);
+        if middle > changed_at {
+            continue;
+        }
+        let stretch = Stretch {
+            counts: span.counts,
+            ms: end.max(span.last).since(span.first),
+        };
+        end = span.first;
+        if was_reverted(node, span, reverted) {
+            continue;
+        }
+        past.push(stretch);
+        total = Stretch::sum(&[total, stretch]);
+        if total.ms >= BASELINE_MS && total.counts.answers() >= SUFFICIENT_ANSWERS {
+            break;
+        }
+    }
+    // The reverted change may have had nothing to do with this route, and any past is better than
+    // none.
+    if total.counts.answers() < MIN_ROUTE_ANSWERS && !reverted.is_empty() {
+        return collect(node, subject, at, &[]);
+    }
+    past
+}
+
+pub(super) fn was_reverted(
+    node: NodeRoutes<'_>,
+    span: &Span,
+    reverted: &[Range<Timestamp>],
+) -> bool {
+    let middle = find_middle(span);
+    reverted
+        .iter()
+        .any(|period| (node.node_time(period.start)..node.node_time(period.end)).contains(&middle))
+}
+
+/// Shortens the past to the time since the symptom's share last turned, up or down.
+pub(super) fn cut_at_last_turn(mut past: &[Stretch], symptom: Symptom) -> &[Stretch] {
+    while let Some(length) = find_clearest_turn(past, symptom) {
+        past = &past[..length];
+    }
+    past
+}
+
+/// Returns how many stretches are newer than the turn.
+fn find_clearest_turn(past: &[Stretch], symptom: Symptom) -> Option<usize> {
+    let whole = symptom.share_in(Stretch::sum(past).counts);
+    let mut newer_counts = RouteCounts::default();
+    let mut clearest = None;
+    let mut highest_g = MIN_TURN_G;
+    for (index, stretch) in past.split_last()?.1.iter().enumerate() {
+        newer_counts += stretch.counts;
+        let newer = symptom.share_in(newer_counts);
+        let older = Share::new(
+            whole.hits.saturating_sub(newer.hits),
+            whole.total - newer.total,
+        );
+        if newer.rise_over(older).abs() < MIN_TURN {
+            continue;
+        }
+        let g = newer.g_statistic(older).max(older.g_statistic(newer));
+        if g >= highest_g {
+            highest_g = g;
+            clearest = Some(index + 1);
+        }
+    }
+    clearest
+}
+
+/// Sums the newer half of the answers, and the older half.
+pub(super) fn split_in_halves(past: &[Stretch]) -> (RouteCounts, RouteCounts) {
+    let half = Stretch::sum(past).counts.answers() / 2;
+    let mut newer = RouteCounts::default();
+    let mut older = RouteCounts::default();
+    for stretch in past {
+        if older.answers() == 0 && newer.answers() + stretch.counts.answers() / 2 <= half {
+            newer += stretch.counts;
+        } else {
+            older += stretch.counts;
+        }
+    }
+    (newer, older)
+}

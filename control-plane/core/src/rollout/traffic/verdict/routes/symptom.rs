@@ -1,0 +1,99 @@
+//! The kinds of answers whose share must not rise drastically on a route.
+
+use kctl_shared::evidence::format_latency;
+use kctl_shared::routes::{RouteCounts, TIME_BOUNDS_MS};
+use kctl_shared::statistics::Share;
+
+use crate::rollout::traffic::verdict::Harm;
+use crate::rollout::traffic::verdict::shares::describe_rise;
+use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
+
+/// The slowest answer in this many does not count for a route's usual time.
+const OUTLIER_ONE_IN: u32 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Symptom {
+    ServerErrors,
+    Rejections,
+    /// Any answer but 401 or 403.
+    Admissions,
+    /// Answers that took at least the one of [`TIME_BOUNDS_MS`] with this index.
+    Slow {
+        bound: usize,
+        limit_ms: u64,
+    },
+}
+
+impl Symptom {
+    /// Defines what is slow on a route with this `past`; `None` if the histogram cannot show it.
+    pub fn slower_than(past: RouteCounts) -> Option<Self> {
+        let mean_ms = past.mean_time_ms()?;
+        // A few long polls must not make every time look usual.
+        let usual_bound = past
+            .slower
+            .iter()
+            .position(|count| *count <= past.timed / OUTLIER_ONE_IN);
+        let usual_ms =
+            usual_bound.map_or(mean_ms, |bound| mean_ms.min(TIME_BOUNDS_MS[bound].into()));
+
+        let limit_ms = find_slow_limit_ms(usual_ms as f64) as u64;
+        let bound = TIME_BOUNDS_MS
+            .iter()
+            .position(|bound| u64::from(*bound) >= limit_ms)?;
+        Some(Self::Slow { bound, limit_ms })
+    }
+
+    pub fn share_in(self, counts: RouteCounts) -> Share {
+        let answers = counts.answers();
+        match self {
+            Self::ServerErrors => Share::new(counts.server_errors.into(), answers),
+            Self::Rejections => Share::new(counts.client_errors.into(), answers),
+            Self::Admissions => Share::new(answers.saturating_sub(counts.denials.into()), answers),
+            Self::Slow { bound, .. } => {
+                Share::new(counts.slower[bound].into(), counts.timed.into())
+            }
+        }
+    }
+
+    /// Names the harm, given the answers since the change.
+    pub fn harm_in(self, since: RouteCounts) -> Harm {
+        match self {
+            Self::ServerErrors if since.upstream_errors >= since.server_errors.div_ceil(2) => {
+                Harm::UpstreamErrors
+            }
+            Self::ServerErrors => Harm::ServerErrors,
+            Self::Rejections => Harm::Rejections,
+            Self::Admissions => Harm::Admissions,
+            Self::Slow { .. } => Harm::Slowness,
+        }
+    }
+
+    /// Words the answers since the change, those before it, and those on other nodes.
+    pub fn describe(self, samples: [RouteCounts; 3]) -> String {
+        let mut shares = samples.map(|counts| self.share_in(counts));
+        let kind = match self {
+            Self::ServerErrors => "5xx".to_owned(),
+            Self::Rejections => "4xx".to_owned(),
+            Self::Admissions => {
+                shares = shares.map(|share| Share::new(share.total - share.hits, share.total));
+                "401 or 403".to_owned()
+            }
+            Self::Slow { bound, .. } => {
+                // Quote the highest bound that the slow answers all reach.
+                let slower = samples[0].slower;
+                let highest = slower
+                    .iter()
+                    .rposition(|count| *count == slower[bound])
+                    .unwrap_or(bound);
+                shares = samples
+                    .map(|counts| Share::new(counts.slower[highest].into(), counts.timed.into()));
+                format!(
+                    "slower than {}",
+                    format_latency(TIME_BOUNDS_MS[highest].into())
+                )
+            }
+        };
+        let [since, before, peers] = shares;
+        describe_rise(&kind, since, before, peers)
+    }
+}

@@ -1,0 +1,167 @@
+//! Decides whether more requests are coming on the routes of a change, and are worth the wait.
+//!
+//! A route's past *promises* requests if they came steadily up to the change. A watch waits only for
+//! promised requests, so idle routes never delay it.
+
+use kctl_shared::routes::{ROUTE_WATCH_MS, RouteCounts, Series, Span};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+
+use super::WatchLength;
+use crate::rollout::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, NodeRoutes};
+
+/// Enough requests on one route to raise the suspicion of drastic harm, which extends the watch.
+pub const ROUTE_REQUESTS: u64 = 12;
+/// The same for denials that are missing.
+const MISSING_DENIALS: u64 = 4;
+/// Older requests promise nothing.
+const PROMISING_MS: u64 = 120_000;
+/// Requests within a shorter time are one burst, perhaps from a person who tries something.
+const MIN_STEADY_MS: u64 = 1_500;
+/// Requests have stopped after this multiple of their longest pause, and at least [`MIN_STEADY_MS`].
+const OVERDUE_FACTOR: u64 = 3;
+/// The longest pause is taken from the spans of this many latest requests.
+const PAUSE_REQUESTS: u64 = 30;
+
+/// The watch of a change's routes on one node. Times are on the leader's clock.
+#[derive(Clone, Copy, Debug)]
+pub struct RouteWatch<'a> {
+    pub node: NodeRoutes<'a>,
+    /// A brief watch waits only for statuses that are on their way.
+    pub length: WatchLength,
+    pub changed_at: Timestamp,
+    /// Since when all requests meet the change.
+    pub served_at: Timestamp,
+    pub watched_ms: u64,
+    pub now: Timestamp,
+}
+
+impl RouteWatch<'_> {
+    /// Whether the change still waits for this node. Judges the routes only if the result matters.
+    pub fn is_open(self, is_harm_suspected: impl FnOnce() -> bool) -> bool {
+        if self.watched_ms >= ROUTE_WATCH_MS || !self.has_traffic() {
+            return false;
+        }
+        self.awaits_statuses() || self.awaits_requests() || is_harm_suspected()
+    }
+
+    fn has_traffic(self) -> bool {
+        let node = self.node;
+        node.report.busy
+            || count_promised(&node.all.spans, node.node_time(self.now), ROUTE_WATCH_MS) > 0
+    }
+
+    /// Whether requests were counted whose statuses are still in a buffer.
+    fn awaits_statuses(self) -> bool {
+        let report = self.node.report;
+        if !report.are_statuses_delayed {
+            return false;
+        }
+        let answers = self.count_answers(self.node.all);
+        match self.length {
+            WatchLength::Full if answers == 0 => {
+                !self.node.all.spans.is_empty() || report.blind_spots.statuses.is_none()
+            }
+            WatchLength::Full => answers < WATCH_REQUESTS && self.watched_ms < WATCH_MS,
+            WatchLength::Brief => {
+                answers == 0 && self.watched_ms < WATCH_MS && report.blind_spots.statuses.is_none()
+            }
+        }
+    }
+
+    fn awaits_requests(self) -> bool {
+        if self.length == WatchLength::Brief {
+            return false;
+        }
+        let watched = self.node.watched;
+        // Together, the routes get the watch of a whole node.
+        if self.watched_ms < WATCH_MS
+            && self.lacks_requests(&watched.total, WATCH_REQUESTS, WATCH_MS)
+        {
+            return true;
+        }
+        // The omitted routes are the smallest, and their figures are unknown.
+        let enough_in_total = if watched.omits_routes {
+            u64::MAX
+        } else {
+            ROUTE_REQUESTS
+        };
+        self.lacks_requests(&watched.total, enough_in_total, ROUTE_WATCH_MS)
+            || watched.listed.values().any(|route| {
+                self.lacks_requests(&route.series, ROUTE_REQUESTS, ROUTE_WATCH_MS)
+                    || self.lacks_denial(&route.series)
+            })
+    }
+
+    /// Whether the series has had neither `enough` requests, nor those promised for `limit_ms`.
+    fn lacks_requests(self, series: &Series, enough: u64, limit_ms: u64) -> bool {
+        let promised = predict_requests(self.node, series, self.changed_at, limit_ms);
+        self.count_answers(series) < promised.min(enough)
+    }
+
+    /// Whether a route that often denies requests has yet to show that it still does.
+    fn lacks_denial(self, series: &Series) -> bool {
+        let changed_at = self.node.node_time(self.changed_at);
+        let (past, _) = series.split_at(changed_at);
+        let recent = past
+            .iter()
+            .filter(|span| changed_at.since(span.last) < ROUTE_WATCH_MS);
+        let before: RouteCounts = recent.map(|span| span.counts).sum();
+        let since = series.since(self.node.node_time(self.served_at));
+        if since.denials > 0 || u64::from(before.denials) < MISSING_DENIALS {
+            return false;
+        }
+        let enough = MISSING_DENIALS * before.answers() / u64::from(before.denials);
+        self.lacks_requests(series, enough, ROUTE_WATCH_MS)
+    }
+
+    fn count_answers(self, series: &Series) -> u64 {
+        series.since(self.node.node_time(self.served_at)).answers()
+    }
+}
+
+/// How many requests a series of `node` promises for the `ms` after a change.
+pub fn predict_requests(
+    node: NodeRoutes<'_>,
+    series: &Series,
+    changed_at: Timestamp,
+    ms: u64,
+) -> u64 {
+    let (past, _) = series.split_at(node.node_time(changed_at));
+    count_promised(past, node.last_answer_before(changed_at), ms)
+}
+
+/// How many requests the `past` up to `end` promises for the next `ms`.
+fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
+    let Some(latest) = past.last() else {
+        return 0;
+    };
+    let mut requests = 0;
+    let mut start = latest.last;
+    let mut longest_pause_ms = 0;
+    for span in past
+        .iter()
+        .rev()
+        .take_while(|span| end.since(span.last) < PROMISING_MS)
+    {
+        let answers = span.counts.answers();
+        let inner_pause_ms = span.last.since(span.first) / answers.saturating_sub(1).max(1);
+        longest_pause_ms = longest_pause_ms
+            .max(inner_pause_ms)
+            .max(start.since(span.last));
+        requests += answers;
+        start = span.first;
+        if requests >= PAUSE_REQUESTS && latest.last.since(start) >= MIN_STEADY_MS {
+            break;
+        }
+    }
+
+    let is_steady = requests >= MIN_ROUTE_ANSWERS && latest.last.since(start) >= MIN_STEADY_MS;
+    let max_silence_ms = longest_pause_ms
+        .saturating_mul(OVERDUE_FACTOR)
+        .max(MIN_STEADY_MS);
+    if !is_steady || end.since(latest.last) > max_silence_ms {
+        return 0;
+    }
+    requests.saturating_mul(ms) / end.max(latest.last).since(start)
+}

@@ -35,12 +35,18 @@ mod pods;
 mod policy;
 #[path = "core/rehearsal.rs"]
 mod rehearsal;
+#[path = "core/route_watches.rs"]
+mod route_watches;
 #[path = "core/saga.rs"]
 mod saga;
 #[path = "core/steps.rs"]
 mod steps;
 #[path = "core/traffic.rs"]
 mod traffic;
+#[path = "core/traffic_routes.rs"]
+mod traffic_routes;
+#[path = "core/traffic_views.rs"]
+mod traffic_views;
 #[path = "core/undo.rs"]
 mod undo;
 #[path = "core/verdict.rs"]

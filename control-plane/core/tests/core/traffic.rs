@@ -21,6 +21,8 @@ use kctl_shared::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
 use crate::world::World;
 
 const NODES: usize = 4;
+/// These agents do not count by route, so no request is known to have run the plugin.
+const PROBE_HINT: &str = "; to check the plugin with a request, use --probe";
 const WATCHING: &str = "WATCHING_TRAFFIC";
 
 /// The watch of a plugin with configurations, which has seen so many requests in no time. It is
@@ -35,7 +37,7 @@ fn watch_with_requests(requests: u64) -> Watch {
 }
 
 /// A watch that is complete because it has seen enough requests.
-fn complete_watch() -> Watch {
+pub fn complete_watch() -> Watch {
     watch_with_requests(WATCH_REQUESTS)
 }
 
@@ -61,7 +63,7 @@ fn watch_with_errors(plugin: &str) -> Watch {
     }
 }
 
-fn successes(count: u64) -> Counts {
+pub fn successes(count: u64) -> Counts {
     Counts {
         requests: count,
         successes: count,
@@ -138,8 +140,8 @@ fn pass_first_wave(world: &mut World) -> usize {
 fn a_complete_or_needless_watch_delays_no_wave() {
     // The summary adds up the watches of all four nodes.
     for (watch, expected_summary) in [
-        (complete_watch(), "400 requests, no errors"),
-        (expired_watch(1), "4 requests, no errors"),
+        (complete_watch(), "400 requests, no Lua errors"),
+        (expired_watch(1), "4 requests, no Lua errors"),
         (
             Watch {
                 // The agent knows that its node is idle.
@@ -157,7 +159,7 @@ fn a_complete_or_needless_watch_delays_no_wave() {
         ),
         (
             watch_with_errors(""),
-            "400 requests, no errors; 12 timer errors that Kong's log assigns to no plugin, \
+            "400 requests, no Lua errors; 12 timer errors that Kong's log assigns to no plugin, \
              such as boom",
         ),
     ] {
@@ -166,7 +168,11 @@ fn a_complete_or_needless_watch_delays_no_wave() {
             world.is_waiting_for(WATCHING) || world.phase().has_ended()
         });
         assert_eq!(world.phase(), Phase::Succeeded);
-        assert_eq!(summary::latest(world.operation()), expected_summary);
+        let hint = if watch.configured { PROBE_HINT } else { "" };
+        assert_eq!(
+            summary::latest(world.operation()),
+            format!("{expected_summary}{hint}")
+        );
     }
 }
 
@@ -260,7 +266,10 @@ fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
         let pause = operation.interventions.notes.last().unwrap();
         assert_eq!(first_wave.checked.is_some(), has_fields);
         assert_eq!(pause.failure.is_some(), has_fields);
-        assert_eq!(summary::latest(operation), "100 requests, no errors");
+        assert_eq!(
+            summary::latest(operation),
+            format!("100 requests, no Lua errors{PROBE_HINT}")
+        );
 
         world.resume().unwrap();
         world.run(200);
@@ -426,7 +435,8 @@ fn the_summary_names_what_was_not_measured() {
     world.finish();
     assert_eq!(
         summary::latest(world.operation()),
-        "400 requests, no errors; status codes not measured on n0 (no readable access log); \
-         time not measured on n0 (no Status or Admin API)"
+        "400 requests, no Lua errors; status codes not measured on n0 (no readable access log); \
+         time not measured on n0 (no Status or Admin API); routes not told apart on n2, n1, n3 \
+         (no figures from the agent); to check the plugin with a request, use --probe"
     );
 }

@@ -42,6 +42,7 @@ use kctl_shared::time::Timestamp;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+pub use agent::Route;
 use agent::{Agent, Vault};
 pub use faults::{AdminApi, Fault};
 pub use requests::module_conflict;
@@ -349,6 +350,16 @@ impl World {
     pub fn run(&mut self, rounds: usize) {
         for _ in 0..rounds {
             self.run_round(Network::Reliable);
+        }
+    }
+
+    /// Lets rounds pass before the first operation, so that the traffic has a past.
+    pub fn serve_clients(&mut self, rounds: usize) {
+        for _ in 0..rounds {
+            self.now = self.now.plus_ms(ROUND_MS);
+            for agent in self.agents.values_mut() {
+                agent.record_traffic(self.now);
+            }
         }
     }
 

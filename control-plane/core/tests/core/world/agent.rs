@@ -15,6 +15,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::rehearsal_text::describe_failure;
+use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_shared::spec::{
     Entity, EntityReport, EntityTask, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus,
     PluginSpec, PluginStatus, ReleaseRef, Stage,
@@ -47,6 +48,9 @@ pub struct Agent {
     /// The test sets this to give the node traffic.
     pub answers: Option<Answers>,
     timeline: Timeline,
+    /// The routes of the plugin. Without any, the agent does not count by route.
+    pub routes: Vec<Route>,
+    ledger: RouteLedger,
     /// Kong has reloaded since the timeline was last extended.
     has_reloaded: bool,
     /// What the agent reports whenever it watches a release.
@@ -70,6 +74,14 @@ pub struct Agent {
 pub struct Answers {
     pub without_plugin: Counts,
     pub with_plugin: Counts,
+}
+
+/// The statuses that a route answers with, in turn. It gets one request for each report.
+#[derive(Clone)]
+pub struct Route {
+    pub label: RouteLabel,
+    pub without_plugin: Vec<u16>,
+    pub with_plugin: Vec<u16>,
 }
 
 /// The ids of the entities whose copies are saved, and of those that cannot be re-created.
@@ -253,7 +265,49 @@ impl Agent {
             is_reload: std::mem::take(&mut self.has_reloaded),
             ..Slice::default()
         };
+        if slice.is_reload {
+            self.ledger.mark_change(self.timeline.until);
+        }
         self.timeline.push(slice, now);
+        self.record_routes(now);
+    }
+
+    fn record_routes(&mut self, now: Timestamp) {
+        if self.routes.is_empty() {
+            return;
+        }
+        self.ledger.advance(now, None);
+        // A request on a route without the plugin.
+        self.ledger.record(None, RouteCounts::of(1, 200, None), now);
+        for (key, route) in (0..).zip(&mut self.routes) {
+            let statuses = if self.loaded.is_some() {
+                &mut route.with_plugin
+            } else {
+                &mut route.without_plugin
+            };
+            if let Some(&status) = statuses.first() {
+                self.ledger
+                    .record(Some(key), RouteCounts::of(1, status, None), now);
+                statuses.rotate_left(1);
+            }
+        }
+    }
+
+    fn route_report(&self) -> Option<RouteReport> {
+        if self.routes.is_empty() {
+            return None;
+        }
+        let set = RouteSet {
+            route_count: self.routes.len() as u32,
+            members: (0..)
+                .zip(self.routes.iter().map(|route| route.label.clone()))
+                .collect(),
+        };
+        let key = self.plugin_spec()?.operation.to_string();
+        Some(RouteReport {
+            all: self.ledger.all().clone(),
+            watches: [(key, self.ledger.report(&set, self.timeline.until))].into(),
+        })
     }
 
     pub fn status(&self) -> NodeStatus {
@@ -298,6 +352,7 @@ impl Agent {
         TrafficReport {
             watches: watches.collect(),
             timeline: self.timeline.clone(),
+            routes: self.route_report(),
             ..TrafficReport::default()
         }
     }

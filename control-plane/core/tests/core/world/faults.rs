@@ -254,6 +254,11 @@ impl World {
         });
     }
 
+    /// Makes a node with answers count the plugin's routes apart.
+    pub fn set_routes(&mut self, n: usize, routes: &[super::Route]) {
+        self.agent(n).routes = routes.to_vec();
+    }
+
     /// Sets what the node sees of traffic whenever it watches a release.
     pub fn set_watch(&mut self, n: usize, watch: Watch) {
         self.agent(n).watch = watch;

@@ -38,6 +38,8 @@ pub use selection::{PluginScopes, Selection};
 /// Most combinations of candidates. A route that matches only by host makes one with every other
 /// route. The requests of further combinations count only for the node.
 const MAX_COMBINATIONS: usize = 10_000;
+/// Most candidates for one request, because each is compared with all others.
+const MAX_CANDIDATES: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct RouteTable {
@@ -53,6 +55,8 @@ pub struct RouteTable {
     /// The keys of candidates that requests have had together, in the order of their discovery.
     combinations: Vec<Box<[RouteKey]>>,
     combination_keys: HashSet<RouteKey>,
+    /// For each group, whether it may have had a request with [`Miss::TooManyRoutes`]; or empty.
+    crowded: Vec<bool>,
 
     // Kept between requests to save allocations.
     candidates: Vec<Candidate>,
@@ -64,6 +68,13 @@ pub struct Attribution {
     pub key: RouteKey,
     /// The request may also have matched no route at all.
     pub is_tentative: bool,
+}
+
+/// Why a request counts only for the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Miss {
+    NoRoute,
+    TooManyRoutes,
 }
 
 /// What a log shows of a request, in the form that Kong's router gets.
@@ -106,13 +117,16 @@ impl RouteTable {
     }
 
     /// Finds the route of a request. `host` may have a port, and `target` a query.
+    ///
+    /// # Errors
+    /// If no route may match, or too many.
     pub fn attribute(
         &mut self,
         method: Option<&[u8]>,
         host: Option<&[u8]>,
         target: &[u8],
-    ) -> Option<Attribution> {
-        let path = extract_path(target)?;
+    ) -> Result<Attribution, Miss> {
+        let path = extract_path(target).ok_or(Miss::NoRoute)?;
         let host = host.and_then(extract_host);
         let request = Request {
             methods: Methods::of_request(method),
@@ -122,22 +136,55 @@ impl RouteTable {
 
         self.candidates.clear();
         self.index.visit_groups(&path, |position| {
-            self.groups[position].add_candidates(&request, &mut self.candidates);
+            if self.candidates.len() <= MAX_CANDIDATES {
+                self.groups[position].add_candidates(&request, &mut self.candidates);
+            }
         });
+        if self.candidates.is_empty() {
+            return Err(Miss::NoRoute);
+        }
+        let Some(key) = self.register_winners() else {
+            self.crowded.resize(self.groups.len(), false);
+            self.index
+                .visit_groups(&path, |position| self.crowded[position] = true);
+            return Err(Miss::TooManyRoutes);
+        };
+        Ok(Attribution {
+            key,
+            is_tentative: !self.candidates.iter().any(Candidate::surely_matches),
+        })
+    }
+
+    /// The keys that may have lost requests to [`Miss::TooManyRoutes`] since the last call.
+    pub fn take_crowded_keys(&mut self) -> Vec<RouteKey> {
+        let groups = self.crowded.drain(..).zip(&self.groups);
+        groups
+            .filter_map(|(is_crowded, group)| is_crowded.then_some(group.key()))
+            .collect()
+    }
+
+    /// Whether a route's path may match `target`, and has `segment` in its own text.
+    pub fn names_segment(&self, target: &[u8], segment: &str) -> bool {
+        let mut is_named = false;
+        if let Some(path) = extract_path(target) {
+            self.index.visit_groups(&path, |position| {
+                is_named |= self.groups[position].names_segment(&path, segment);
+            });
+        }
+        is_named
+    }
+
+    /// Returns the key for the candidates that may win; `None` beyond the table's limits.
+    fn register_winners(&mut self) -> Option<RouteKey> {
+        if self.candidates.len() > MAX_CANDIDATES {
+            return None;
+        }
         self.winners.clear();
         for candidate in &self.candidates {
             if !self.candidates.iter().any(|other| other.beats(candidate)) {
                 self.winners.push(candidate.key());
             }
         }
-        Some(Attribution {
-            key: self.register_winners()?,
-            is_tentative: !self.candidates.iter().any(Candidate::surely_matches),
-        })
-    }
-
-    /// Returns the key under which the requests of `winners` are counted.
-    fn register_winners(&mut self) -> Option<RouteKey> {
         self.winners.sort_unstable();
         self.winners.dedup();
         if self.winners.len() <= 1 {

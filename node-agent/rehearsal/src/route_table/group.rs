@@ -67,6 +67,17 @@ impl Candidate {
 }
 
 impl Group {
+    /// The key of all its routes together.
+    pub fn key(&self) -> RouteKey {
+        self.all.key
+    }
+
+    pub fn names_segment(&self, path: &str, segment: &str) -> bool {
+        self.path
+            .iter()
+            .any(|test| test.evaluate(path) != Match::No && describe(test).contains(segment))
+    }
+
     pub fn has_hosts(&self) -> bool {
         !self.named_hosts.is_empty() || !self.other_hosts.is_empty()
     }

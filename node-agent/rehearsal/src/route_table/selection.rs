@@ -195,6 +195,11 @@ impl Selection {
         selection
     }
 
+    /// Whether the change affects this route, or a route of this cohort.
+    pub fn affects(&self, key: RouteKey) -> bool {
+        self.summaries.contains_key(&key)
+    }
+
     /// The change affects routes, but none of them serves HTTP.
     pub fn has_only_stream_routes(&self) -> bool {
         self.has_stream_routes && self.set.route_count == 0

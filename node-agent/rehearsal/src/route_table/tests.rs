@@ -32,7 +32,9 @@ fn build(routes: Value) -> RouteTable {
 /// `request` is a method, a target and optionally a host.
 fn attribute(table: &mut RouteTable, request: &str) -> Option<Attribution> {
     let words: Vec<_> = request.split(' ').map(str::as_bytes).collect();
-    table.attribute(Some(words[0]), words.get(2).copied(), words[1])
+    table
+        .attribute(Some(words[0]), words.get(2).copied(), words[1])
+        .ok()
 }
 
 fn find_label(table: &RouteTable, key: RouteKey, route: Option<&str>) -> Option<RouteLabel> {
@@ -256,4 +258,25 @@ fn stream_routes_are_not_counted() {
         "plugins": [{"name": "mine"}],
     })]);
     assert!(selection.has_only_stream_routes());
+}
+
+#[test]
+fn too_many_candidates_count_for_no_route() {
+    let tenants = (0..100)
+        .map(|n| json!({"priority": n, "expression": format!(r#"http.host == "t{n}.test""#)}));
+    let routes: Value = tenants.chain([json!({"paths": ["/other"]})]).collect();
+    let mut table = read(&open(&[json!({"routes": routes})]), Router::Expressions);
+    assert_eq!(table.attribute(None, None, b"/"), Err(Miss::TooManyRoutes));
+    assert_eq!(table.take_crowded_keys().len(), 100);
+    assert!(attribute(&mut table, "GET / t7.test").is_some());
+    assert!(table.take_crowded_keys().is_empty());
+}
+
+#[test]
+fn a_route_for_all_paths_names_no_segment() {
+    let table = build(json!([{"paths": ["/", "/services/shop", "~/(tags|labels)"]}]));
+    assert!(table.names_segment(b"/services/shop/1", "services"));
+    assert!(table.names_segment(b"/tags?a", "tags"));
+    assert!(!table.names_segment(b"/services", "services"));
+    assert!(!table.names_segment(b"/routes", "routes"));
 }

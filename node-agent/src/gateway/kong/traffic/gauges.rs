@@ -16,7 +16,7 @@ use kctl_shared::timeline::Counts;
 use tokio::time::Instant;
 
 use super::has_proxy;
-use super::metrics::Scrape;
+use super::metrics::{SYNC_MS, Scrape};
 use crate::gateway::admin_api::{self, AdminApi, ServerGauges};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
@@ -31,6 +31,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 /// The same during a change.
 const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
+/// Responses count for new workers only from a scrape that is this long after their start. The
+/// margin is for the sample that notices them.
+const METRICS_BASELINE_DELAY: Duration = Duration::from_millis(SYNC_MS + 100);
 /// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
 const METRICS_PAUSE_FACTOR: u32 = 10;
 /// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
@@ -255,6 +258,13 @@ impl Readings {
         let Some(last) = self.last_scrape else {
             return true;
         };
+        let lacks_baseline = self.workers_changed_at.is_some_and(|at| {
+            let due_at = at + METRICS_BASELINE_DELAY;
+            last.started_at < due_at && due_at <= Instant::now()
+        });
+        if lacks_baseline && last.has_counters && self.demand.scraping != Scraping::Seldom {
+            return true;
+        }
         let interval = if is_urgent && last.has_counters {
             METRICS_INTERVAL_IN_CHANGE
         } else {
@@ -349,6 +359,24 @@ mod tests {
         }));
         readings.drain_into(&mut sample);
         sample.counts.in_flight
+    }
+
+    #[test]
+    fn new_workers_get_one_early_scrape() {
+        let changed_at = Instant::now() - METRICS_BASELINE_DELAY;
+        for (started_at, is_due) in [(changed_at, true), (Instant::now(), false)] {
+            let mut readings = Readings {
+                workers_changed_at: Some(changed_at),
+                last_scrape: Some(ScrapeCost {
+                    started_at,
+                    duration: Duration::from_secs(1),
+                    has_counters: true,
+                }),
+                ..Readings::default()
+            };
+            readings.demand.scraping = Scraping::OftenInChange;
+            assert_eq!(readings.is_scrape_due(Pace::Compared), is_due);
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //!
 //! The log counts routes that differ only by host together, as a *group*. The metrics tell them
 //! apart, but may not cover them. So a group is *handed over* to the metrics once these have shown
-//! about as many responses for its routes as the log. All other routes stay with the log.
+//! each of its routes, and about as many responses as the log. All other routes stay with the log.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ const MIN_LINES_TO_TAKE_BACK: u64 = 10;
 /// For how long scrapes are frequent after the first lines, so that routes get their own past soon.
 const FIRST_HURRY_MS: u64 = 6_000;
 /// The figures start over at this many keys, because those of deleted routes would pile up.
-const MAX_KEYS: usize = 50_000;
+pub(super) const MAX_KEYS: usize = 50_000;
 
 /// The key of each group, and its parts: routes, or groups that stand earlier in the list.
 pub(super) type Groups = Vec<(RouteKey, Vec<RouteKey>)>;
@@ -83,12 +83,7 @@ impl Handover {
     pub fn review(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
         self.choose_groups(groups, is_during_change, now);
 
-        let mut parts_in_use = self.handed_over.clone();
-        for (key, parts) in groups.iter().rev() {
-            if parts_in_use.remove(key) {
-                parts_in_use.extend(parts);
-            }
-        }
+        let parts_in_use = resolve_groups(self.handed_over.clone(), groups);
         self.scraped_since
             .retain(|route, _| parts_in_use.contains(route));
         for route in &parts_in_use {
@@ -96,32 +91,49 @@ impl Handover {
         }
 
         // A route may have requests outside its group too, and the metrics count them all.
-        let route_count = parts_in_use.len();
-        self.superseded = parts_in_use;
-        self.superseded
-            .retain(|route| self.scraped.contains_key(route));
-        self.is_complete = self.is_active() && self.superseded.len() == route_count;
-        for (key, parts) in groups {
-            if parts.iter().any(|part| self.superseded.contains(part)) {
-                self.superseded.insert(*key);
-            }
-            self.is_complete &= self.handed_over.contains(key) || !self.logged.contains_key(key);
-        }
+        self.superseded = add_whole_groups(parts_in_use, groups);
+        self.is_complete = self.is_active()
+            && self
+                .list_logged_outside(&self.superseded, groups)
+                .is_empty();
         self.age(now);
     }
 
+    /// The groups that have had lines, and are not in `keys`.
+    fn list_logged_outside(
+        &self,
+        keys: &BTreeSet<RouteKey>,
+        groups: &Groups,
+    ) -> BTreeSet<RouteKey> {
+        groups
+            .iter()
+            .map(|(key, _)| *key)
+            .filter(|key| self.logged.contains_key(key) && !keys.contains(key))
+            .collect()
+    }
+
     fn choose_groups(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
+        let routes: BTreeSet<_> = self.scraped.keys().copied().collect();
+        let covered = add_whole_groups(routes.clone(), groups);
+        // A route that is also in a group that stays with the log would be counted twice.
+        let staying = resolve_groups(self.list_logged_outside(&covered, groups), groups);
+        let eligible = add_whole_groups(&routes - &staying, groups);
+
         let former = std::mem::take(&mut self.handed_over);
         let mut sums = self.scraped.clone();
         for (key, parts) in groups {
             let scraped: u64 = parts.iter().filter_map(|part| sums.get(part)).sum();
             sums.insert(*key, scraped);
             let logged = self.logged.get(key).copied().unwrap_or_default();
-            if former.contains(key) {
+            if former.contains(key) && covered.contains(key) {
                 if logged < MIN_LINES_TO_TAKE_BACK || 3 * scraped >= logged {
                     self.handed_over.insert(*key);
                 }
-            } else if !is_during_change && logged > 0 && 4 * scraped >= 3 * logged {
+            } else if !is_during_change
+                && eligible.contains(key)
+                && logged > 0
+                && 4 * scraped >= 3 * logged
+            {
                 self.handed_over.insert(*key);
                 // The next differences overlap with lines that were counted, and are dropped.
                 self.hurry_until = self.hurry_until.max(Some(now.plus_ms(3 * SYNC_MS)));
@@ -137,6 +149,29 @@ impl Handover {
             }
         }
     }
+}
+
+/// Adds each group that has all its parts in `keys`.
+pub(super) fn add_whole_groups(
+    mut keys: BTreeSet<RouteKey>,
+    groups: &Groups,
+) -> BTreeSet<RouteKey> {
+    for (key, parts) in groups {
+        if parts.iter().all(|part| keys.contains(part)) {
+            keys.insert(*key);
+        }
+    }
+    keys
+}
+
+/// Replaces each group in `keys` with its routes.
+fn resolve_groups(mut keys: BTreeSet<RouteKey>, groups: &Groups) -> BTreeSet<RouteKey> {
+    for (key, parts) in groups.iter().rev() {
+        if keys.remove(key) {
+            keys.extend(parts);
+        }
+    }
+    keys
 }
 
 fn add(sums: &mut BTreeMap<RouteKey, u64>, batches: &[Batch]) {

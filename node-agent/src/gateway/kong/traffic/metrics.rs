@@ -4,10 +4,13 @@
 //! between, but only those of the routes for which the plugin is configured.
 #![deny(clippy::disallowed_methods)]
 
+use std::collections::BTreeSet;
+
 use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 
 use super::batch::Batch;
+use super::handover::MAX_KEYS;
 use crate::gateway::admin_api::ResponseCounters;
 use crate::gateway::logs::access_log::Period;
 
@@ -19,7 +22,7 @@ const MAX_FAILURES: u32 = 3;
 const MIN_REQUESTS: u64 = 50;
 const MIN_WINDOW_MS: u64 = 5_000;
 /// Fewer requests a second may be health checks of Kong's APIs, which the plugin does not count.
-const MIN_RATE: u64 = 5;
+pub(super) const MIN_RATE: u64 = 5;
 
 #[derive(Debug)]
 pub(super) struct Scrape {
@@ -44,6 +47,8 @@ pub(super) struct Metrics {
     pub coverage: Coverage,
     /// The plugin has `latency_metrics`.
     pub has_times: bool,
+    /// The routes whose counters have risen.
+    pub routes: BTreeSet<RouteKey>,
     /// The last counters, and when their scrape began.
     previous: Option<(Timestamp, ResponseCounters)>,
     failures: u32,
@@ -106,8 +111,14 @@ impl Metrics {
                     period: Some(period),
                     counts,
                     gateway_errors,
+                    websocket_ms: None,
                 });
             let batches: Vec<_> = batches.collect();
+            if self.routes.len() > MAX_KEYS {
+                self.routes.clear();
+            }
+            self.routes
+                .extend(batches.iter().filter_map(|batch| batch.route));
             self.judge_coverage(&batches, scrape.period.earliest.since(previous_at));
             batches
         });

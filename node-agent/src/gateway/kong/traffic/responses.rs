@@ -10,7 +10,9 @@ use super::batch::Batch;
 use super::log_files::{Sharing, lines, read_chunks};
 use super::sent_probes::SentProbes;
 use crate::gateway::admin_api::USER_AGENT;
-use crate::gateway::logs::access_log::{API_SERVERS, ChosenLog, Period, Response, TimeParser};
+use crate::gateway::logs::access_log::{
+    API_SERVERS, ChosenLog, NoLog, Period, Response, TimeParser,
+};
 use crate::gateway::logs::error_log::GATEWAY_ERRORS;
 use crate::gateway::logs::log_file::LogFile;
 
@@ -23,10 +25,46 @@ const MAX_BATCHES: usize = 50_000;
 const TIME_STEP_MS: u32 = 250;
 /// What monitors ask Kong's APIs for.
 const MONITORED_PATHS: [&[u8]; 3] = [b"/status", b"/status/ready", b"/metrics"];
+/// The first segments of the Admin API's paths.
+const ADMIN_SEGMENTS: &[&str] = &[
+    "acls",
+    "acme",
+    "basic-auths",
+    "ca_certificates",
+    "cache",
+    "certificates",
+    "clustering",
+    "config",
+    "consumers",
+    "debug",
+    "endpoints",
+    "filter-chains",
+    "hmac-auths",
+    "jwts",
+    "key-auths",
+    "key-sets",
+    "keys",
+    "metrics",
+    "oauth2",
+    "oauth2_tokens",
+    "plugins",
+    "proxy-cache",
+    "routes",
+    "schemas",
+    "services",
+    "snis",
+    "status",
+    "tags",
+    "targets",
+    "timers",
+    "upstreams",
+    "vaults",
+];
+/// The status of a websocket.
+const SWITCHING_PROTOCOLS: u16 = 101;
 
-/// Finds the route of a method, a host and a target. It also gets the status.
-pub(super) type Attribute<'a> =
-    dyn FnMut(Option<&[u8]>, Option<&[u8]>, &[u8], u16) -> Option<RouteKey> + 'a;
+/// Finds the route of a response. If it gets a segment, the path of a route must name that.
+pub(super) type Attribute<'a> = dyn FnMut(&Response<'_>, Option<&str>) -> Option<RouteKey> + 'a;
 
 #[derive(Debug)]
 pub(super) struct AccessLog {
@@ -47,6 +85,10 @@ pub(super) struct Lines {
     pub responses: u64,
     /// Other lines, if only the proxy writes to the file. Each is a request or a stream session.
     pub unreadable: u64,
+    /// Those of `unreadable` that have Kong's format for stream sessions.
+    pub session_count: u64,
+    /// Each line of the proxy is in `responses` or in `unreadable`.
+    pub is_complete: bool,
     /// Those of `unreadable` that have a recent time, by their second.
     pub sessions: BTreeMap<Timestamp, u64>,
 }
@@ -98,9 +140,20 @@ impl AccessLog {
             }
         });
         let mut lines = counter.lines;
+        lines.is_complete = self.sharing == Sharing::Exclusive
+            || !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
         lines.batches.sort_unstable_by_key(|batch| batch.period);
         lines
     }
+}
+
+/// What the lines of a batch share.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct BatchKey {
+    route: Option<RouteKey>,
+    earliest: Option<Timestamp>,
+    time_step: u32,
+    is_websocket: bool,
 }
 
 struct Counter<'a, 'f> {
@@ -112,9 +165,8 @@ struct Counter<'a, 'f> {
     /// Finds the agent's requests to Kong's APIs.
     own_user_agent: Finder<'static>,
     times: TimeParser,
-    /// The index of each batch in `lines`, by its route, the beginning of its period and its step
-    /// of time.
-    positions: HashMap<(Option<RouteKey>, Option<Timestamp>, u32), usize>,
+    /// The index of each batch in `lines`.
+    positions: HashMap<BatchKey, usize>,
     lines: Lines,
 }
 
@@ -157,9 +209,17 @@ impl Counter<'_, '_> {
         if matches!(response.upstream_status, Some(500..600)) {
             counts.upstream_errors = counts.server_errors;
         }
-        let route = self.find_route(&response);
-        let step = response.request_time_ms.unwrap_or_default() / TIME_STEP_MS;
-        let batch = self.find_batch(route, period, step);
+        let key = BatchKey {
+            route: self.find_route(&response),
+            earliest: period.map(|period| period.earliest),
+            time_step: response.request_time_ms.unwrap_or_default() / TIME_STEP_MS,
+            is_websocket: response.status == SWITCHING_PROTOCOLS,
+        };
+        let batch = self.find_batch(key, period);
+        if key.is_websocket {
+            let open_ms = response.request_time_ms.unwrap_or(u32::MAX);
+            batch.websocket_ms = batch.websocket_ms.max(Some(open_ms));
+        }
         batch.counts += counts;
         if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
             batch.gateway_errors += 1;
@@ -173,7 +233,12 @@ impl Counter<'_, '_> {
         }
         self.lines.unreadable += 1;
         // Kong logs stream sessions to the same file, with the time in brackets.
-        let time = line.split(|byte| matches!(byte, b'[' | b']')).nth(1);
+        let mut parts = line.split(|byte| matches!(byte, b'[' | b']'));
+        let time = parts.nth(1);
+        let rest = parts.next().unwrap_or_default();
+        if rest.starts_with(b" TCP ") || rest.starts_with(b" UDP ") {
+            self.lines.session_count += 1;
+        }
         if let Some(period) = self.parse_time(time)
             && !self.is_outdated(period)
         {
@@ -193,11 +258,17 @@ impl Counter<'_, '_> {
     fn find_route(&mut self, response: &Response<'_>) -> Option<RouteKey> {
         let target = response.target?;
         let names_server = response.server_name.is_some() || response.server_port.is_some();
-        if self.sharing == Sharing::SameFormat && !names_server && MONITORED_PATHS.contains(&target)
-        {
+        if self.sharing != Sharing::SameFormat || names_server {
+            return (self.attribute)(response, None);
+        }
+        if MONITORED_PATHS.contains(&target) {
             return None;
         }
-        (self.attribute)(response.method, response.host, target, response.status)
+        let first = target.split(|byte| matches!(byte, b'/' | b'?')).nth(1);
+        let segment = ADMIN_SEGMENTS
+            .iter()
+            .find(|segment| Some(segment.as_bytes()) == first);
+        (self.attribute)(response, segment.copied())
     }
 
     fn parse_time(&mut self, time: Option<&[u8]>) -> Option<Period> {
@@ -215,28 +286,19 @@ impl Counter<'_, '_> {
         matches!(self.age, Age::Before(now) if now.since(period.latest) > MAX_AGE_MS)
     }
 
-    fn find_batch(
-        &mut self,
-        mut route: Option<RouteKey>,
-        period: Option<Period>,
-        step: u32,
-    ) -> &mut Batch {
+    fn find_batch(&mut self, mut key: BatchKey, period: Option<Period>) -> &mut Batch {
         let batches = &mut self.lines.batches;
-        let earliest = period.map(|period| period.earliest);
-        if batches.len() >= MAX_BATCHES && !self.positions.contains_key(&(route, earliest, step)) {
-            route = None;
+        if batches.len() >= MAX_BATCHES && !self.positions.contains_key(&key) {
+            key.route = None;
         }
-        let index = *self
-            .positions
-            .entry((route, earliest, step))
-            .or_insert_with(|| {
-                batches.push(Batch {
-                    route,
-                    period,
-                    ..Batch::default()
-                });
-                batches.len() - 1
+        let index = *self.positions.entry(key).or_insert_with(|| {
+            batches.push(Batch {
+                route: key.route,
+                period,
+                ..Batch::default()
             });
+            batches.len() - 1
+        });
         &mut batches[index]
     }
 }

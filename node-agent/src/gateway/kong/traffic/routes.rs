@@ -7,7 +7,7 @@ mod schedule;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_rehearsal::route_table::{PluginScopes, RouteTable, Selection};
+use kctl_rehearsal::route_table::{Miss, PluginScopes, RouteTable, Selection};
 use kctl_shared::routes::{RouteKey, RouteSelector, RouteWatches};
 
 use crate::gateway::RouteSets;
@@ -27,6 +27,8 @@ pub(crate) struct Routes {
     lookups: BTreeMap<String, Lookup>,
     /// The keys that may have got Kong's own 404s during the changes in progress.
     doubted: BTreeSet<RouteKey>,
+    /// The changes whose routes may have had requests that count only for the node.
+    crowded_watches: BTreeSet<String>,
 }
 
 /// The routes of one change.
@@ -46,15 +48,23 @@ impl Routes {
         target: &[u8],
         status: Option<u16>,
     ) -> Option<RouteKey> {
-        let Some(found) = self.table.attribute(method, host, target) else {
-            self.raise_need(Need::UnknownRoute);
-            return None;
-        };
-        self.raise_need(Need::Traffic);
+        let found = self.table.attribute(method, host, target);
+        self.raise_need(match found {
+            Err(Miss::NoRoute) => Need::UnknownRoute,
+            Ok(_) | Err(Miss::TooManyRoutes) => Need::Traffic,
+        });
+        let found = found.ok()?;
         if found.is_tentative && status == Some(NOT_FOUND) && !self.lookups.is_empty() {
             self.doubted.insert(found.key);
         }
         Some(found.key)
+    }
+
+    /// See [`RouteTable::names_segment`].
+    pub fn name_segment(&self, target: &[u8], segment: &str) -> bool {
+        // The route that names it may not have been read yet.
+        self.raise_need(Need::Traffic);
+        self.table.names_segment(target, segment)
     }
 
     /// Finds the route that a label of the `prometheus` plugin names.
@@ -85,10 +95,15 @@ impl Routes {
         if self.lookups.is_empty() {
             self.doubted.clear();
         }
+        self.note_crowded_watches();
+        self.crowded_watches.retain(|key| watches.contains_key(key));
         let sets = self.lookups.iter_mut().map(|(key, lookup)| {
             let set = match &mut lookup.selection {
                 Ok(selection) if selection.has_only_stream_routes() => {
                     Err("it has only stream routes".to_owned())
+                }
+                Ok(_) if self.crowded_watches.contains(key) => {
+                    Err("the access log cannot tell its routes from many others".to_owned())
                 }
                 Ok(selection) => Ok(selection.update(&self.table, &self.doubted)),
                 Err(cause) => Err(cause.clone()),
@@ -96,6 +111,17 @@ impl Routes {
             (key.clone(), set)
         });
         sets.collect()
+    }
+
+    fn note_crowded_watches(&mut self) {
+        let crowded = self.table.take_crowded_keys();
+        for (watch, lookup) in &self.lookups {
+            if let Ok(selection) = &lookup.selection
+                && crowded.iter().any(|key| selection.affects(*key))
+            {
+                self.crowded_watches.insert(watch.clone());
+            }
+        }
     }
 
     fn raise_need(&self, need: Need) {
@@ -121,6 +147,7 @@ impl Routes {
         watches: &RouteWatches,
         plugins: &PluginScopes,
     ) -> Outcome {
+        self.note_crowded_watches();
         let former = std::mem::replace(&mut self.table, table);
         let outcome = if self.table.has_same_routes(&former) {
             Outcome::SameRoutes

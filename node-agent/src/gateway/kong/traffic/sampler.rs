@@ -176,13 +176,18 @@ impl Sampler {
         let Some(log) = &mut self.access_log else {
             return Lines::default();
         };
-        log.read(
-            age,
-            &mut self.probes,
-            &mut |method, host, target, status| {
-                routes.attribute(method, host, target, Some(status))
-            },
-        )
+        log.read(age, &mut self.probes, &mut |response, segment| {
+            let target = response.target?;
+            if segment.is_some_and(|segment| !routes.name_segment(target, segment)) {
+                return None;
+            }
+            routes.attribute(
+                response.method,
+                response.host,
+                target,
+                Some(response.status),
+            )
+        })
     }
 
     fn read_error_logs(

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 
 use kctl_shared::time::Timestamp;
 
+use super::metrics::MIN_RATE;
 use crate::gateway::logs::access_log::ChosenLog;
 
 /// The shortest time over which the counter and an unbuffered log are compared.
@@ -107,7 +108,6 @@ impl Silence {
         witness: &impl Witness,
         now: Timestamp,
     ) {
-        self.has_had_lines |= tally.logged > 0;
         self.window.counted += tally.counted;
         self.window.logged += tally.logged;
         self.window.unreadable += tally.unreadable;
@@ -118,14 +118,14 @@ impl Silence {
             .max_delay_ms()
             .saturating_mul(3)
             .max(MIN_WINDOW_MS);
-        let is_long_enough = now.0.abs_diff(self.window_began_at.0) >= min_ms;
+        let window_ms = now.0.abs_diff(self.window_began_at.0);
         // A window ends with a reading, so that both figures cover the same time.
         if let Some(in_flight) = tally.in_flight
-            && is_long_enough
+            && window_ms >= min_ms
         {
             let ended = (self.window.counted + self.in_flight_before).saturating_sub(in_flight);
             if ended.max(self.window.logged) >= MIN_REQUESTS {
-                self.state = self.judge(ended, log, witness);
+                self.state = self.judge(ended, window_ms, log, witness);
                 self.window = Tally::default();
                 self.window_began_at = now;
                 self.in_flight_before = in_flight;
@@ -133,7 +133,7 @@ impl Silence {
         }
     }
 
-    fn judge(&self, ended: u64, log: &ChosenLog, witness: &impl Witness) -> State {
+    fn judge(&self, ended: u64, window_ms: u64, log: &ChosenLog, witness: &impl Witness) -> State {
         // Recovery takes more, so that a log with half of the requests keeps its state.
         let needed = if self.cause().is_some() {
             ended * 2 / 3
@@ -148,6 +148,10 @@ impl Silence {
         };
         if let Some(cause) = self.cause() {
             return State::Silent(cause);
+        }
+        // A standby node gets health checks on its Status API, and bare connections on its proxy.
+        if doubt == Doubt::NeverWritten && ended * 1_000 < MIN_RATE * window_ms {
+            return State::Trusted;
         }
 
         let clients = witness.list_clients();

@@ -7,7 +7,7 @@
 //! | Is buffered | counter | log | log |
 //! | Lacks the hosts that routes match | log | log | both; see [`Handover`] |
 //! | Lacks paths | log | log | metrics |
-//! | Is conditional, silent or very late | counter | metrics if they cover most, or log | the same |
+//! | Is conditional, silent or very late | counter | metrics if they cover most, or log | both |
 //! | Cannot be read | counter | metrics | metrics |
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -18,13 +18,13 @@ use kctl_shared::traffic::BlindSpots;
 
 use super::batch::Batch;
 use super::gauges::{Demand, Scraping};
-use super::handover::{Groups, Handover};
+use super::handover::{Groups, Handover, add_whole_groups};
 use super::metrics::{Coverage, Metrics, SYNC_MS, Scrape};
 use super::reloads::Reloads;
 use super::request_counter::RequestCounter;
 use super::responses::Lines;
 use super::silence::{Silence, Tally, Witness};
-use super::upstreams::{FailureCounts, UpstreamFailures};
+use super::upstreams::{FailureCounts, Source, UpstreamFailures};
 use crate::gateway::logs::access_log::{Buffering, ChosenLog, NoLog};
 use crate::gateway::{Answers, TrafficSample};
 
@@ -138,9 +138,10 @@ impl Sources {
             let tally = Tally {
                 counted: inputs.counted.unwrap_or_default(),
                 logged: inputs.lines.responses,
-                unreadable: inputs.lines.unreadable,
+                unreadable: inputs.lines.unreadable - inputs.lines.session_count,
                 in_flight: sample.least_in_flight,
             };
+            self.silence.has_had_lines |= tally.logged > 0;
             if log.describe_status_gap().is_none() {
                 self.silence.record(tally, log, witness, now);
             }
@@ -148,7 +149,8 @@ impl Sources {
 
         let lack = self.find_lack(routes);
         sample.counts.requests = self.count_requests(&inputs, lack, now);
-        sample.is_counted = self.log.is_ok() || inputs.counted.is_some();
+        sample.is_counted =
+            inputs.counted.is_some() || inputs.lines.is_complete || self.has_lines();
         self.add_responses(inputs, lack, routes, sample, now);
         sample.blind_spots = self.list_blind_spots(lack, routes);
         sample.are_statuses_delayed =
@@ -185,11 +187,15 @@ impl Sources {
         }
     }
 
+    /// Whether the log gives any statuses.
     fn has_lines(&self) -> bool {
-        self.log.is_ok() && self.silence.cause().is_none()
+        self.log.as_ref().is_ok_and(|log| match log.format_problem {
+            None => self.silence.cause().is_none(),
+            Some(_) => log.format.has_status && self.silence.has_had_lines,
+        })
     }
 
-    /// Whether all answers by route come from the metrics.
+    /// Whether the metrics are the source of every route that they count.
     fn prefers_metrics(&self, lack: Lack) -> bool {
         match (lack, self.metrics.coverage) {
             (Lack::Nothing | Lack::Hosts, _) | (_, Coverage::Nothing) => false,
@@ -222,7 +228,7 @@ impl Sources {
         now: Timestamp,
     ) {
         let failures = inputs.failures.as_ref();
-        let logged = self.prepare_lines(inputs.lines.batches, failures, now);
+        let mut logged = self.prepare_lines(inputs.lines.batches, failures, now);
         let scraped_in_change = inputs.scrape.as_ref().map(|scrape| scrape.is_during_change);
         let mut scraped = Vec::new();
         if lack == Lack::Nothing {
@@ -259,16 +265,35 @@ impl Sources {
         if lack != Lack::Hosts || has_lost_metrics {
             self.handover = Handover::default();
         }
-        let batches = match lack {
+        let mut batches = match lack {
             Lack::Hosts => self.handover.merge(logged, scraped, now),
-            _ if prefers_metrics => scraped,
+            _ if prefers_metrics => {
+                self.drop_scraped_routes(&mut logged, routes);
+                logged.extend(scraped);
+                logged
+            }
             _ => logged,
         };
         if let (Lack::Hosts, Some(is_during_change)) = (lack, scraped_in_change) {
             self.handover
                 .review(&routes.list_groups(), is_during_change, now);
         }
+        batches.retain(|batch| !self.reloads.may_be_old_websockets(batch));
         self.add_answers(batches, sample);
+    }
+
+    /// Keeps only the lines of routes that have no counter in the metrics.
+    fn drop_scraped_routes(&self, logged: &mut Vec<Batch>, routes: &impl RouteLookup) {
+        logged.retain(|batch| {
+            batch
+                .route
+                .is_some_and(|key| !self.metrics.routes.contains(&key))
+        });
+        // Listing the groups is costly, and usually no line is left.
+        if !logged.is_empty() {
+            let scraped = add_whole_groups(self.metrics.routes.clone(), &routes.list_groups());
+            logged.retain(|batch| batch.route.is_some_and(|key| !scraped.contains(&key)));
+        }
     }
 
     /// Adds the batches whose release is known to the answers by route.
@@ -296,7 +321,8 @@ impl Sources {
                 batch.period = batch.period.or(estimate);
             }
         }
-        self.failures_for_log.explain(&mut batches, failures);
+        self.failures_for_log
+            .explain(&mut batches, Source::Log, failures);
         self.failures_for_log
             .expire(self.buffering.max_delay_ms(), now);
         batches
@@ -316,7 +342,8 @@ impl Sources {
                     .compare(scrape, |label| routes.find_by_label(label))
             })
             .unwrap_or_default();
-        self.failures_for_metrics.explain(&mut batches, failures);
+        self.failures_for_metrics
+            .explain(&mut batches, Source::Metrics, failures);
         if has_scraped {
             self.failures_for_metrics.expire(SYNC_MS, now);
         }
@@ -351,8 +378,8 @@ impl Sources {
         }
 
         spots.statuses.clone_from(&gap);
-        let fields = match &self.log {
-            Ok(log) if self.has_lines() => log.fields,
+        let log = match &self.log {
+            Ok(log) if self.has_lines() => log,
             _ => {
                 return BlindSpots {
                     paths: gap.clone(),
@@ -361,7 +388,11 @@ impl Sources {
                 };
             }
         };
-        let lacks = |variable| Some(format!("the access log has no {variable}"));
+        let fields = log.fields;
+        let lacks = |variable| match &log.format_problem {
+            Some(problem) => Some(problem.to_string()),
+            None => Some(format!("the access log has no {variable}")),
+        };
         if !fields.path {
             spots.paths = lacks("$request");
         }

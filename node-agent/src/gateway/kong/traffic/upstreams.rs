@@ -20,6 +20,13 @@ const MAX_WAIT_MS: u64 = 300_000;
 /// The number of failures on each route.
 pub(super) type FailureCounts = BTreeMap<Option<RouteKey>, u32>;
 
+/// Where responses come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Log,
+    Metrics,
+}
+
 /// Failures without a response. Each waits for one to two times the delay of the source.
 #[derive(Debug, Default)]
 pub(super) struct UpstreamFailures {
@@ -38,7 +45,12 @@ struct Generation {
 impl UpstreamFailures {
     /// Adds the new `failures`, and blames an upstream for one gateway error each. Without a
     /// complete error log they are `None`, and an upstream may have caused any gateway error.
-    pub fn explain(&mut self, batches: &mut [Batch], failures: Option<&FailureCounts>) {
+    pub fn explain(
+        &mut self,
+        batches: &mut [Batch],
+        source: Source,
+        failures: Option<&FailureCounts>,
+    ) {
         let Some(failures) = failures else {
             for batch in batches {
                 batch.blame_upstream(u32::MAX);
@@ -56,7 +68,7 @@ impl UpstreamFailures {
             self.match_own_route(batch);
         }
         for batch in batches.iter_mut().filter(|batch| batch.gateway_errors > 0) {
-            self.match_other_routes(batch);
+            self.match_other_routes(batch, source);
         }
     }
 
@@ -79,12 +91,16 @@ impl UpstreamFailures {
         }
     }
 
-    /// The two logs show different parts of a request, so they may disagree about its route.
-    fn match_other_routes(&mut self, batch: &mut Batch) {
+    /// Both logs give a request the same route, if they give it one. But the metrics name Kong's
+    /// own choice, which the error log may show only as a group of routes.
+    fn match_other_routes(&mut self, batch: &mut Batch, source: Source) {
         let [older, newer] = &mut self.generations;
         for (route, unmatched) in older.unmatched.iter_mut().chain(&mut newer.unmatched) {
             let is_confirmed = older.confirmed.contains(route) || newer.confirmed.contains(route);
-            if batch.route.is_none() || !is_confirmed {
+            if batch.route.is_none()
+                || route.is_none()
+                || (source == Source::Metrics && !is_confirmed)
+            {
                 *unmatched -= batch.blame_upstream(*unmatched);
             }
             if batch.gateway_errors == 0 {

@@ -23,7 +23,7 @@ const SETTINGS: [&str; 4] = [
     "nginx_http_access_log",
 ];
 
-/// An access log of the proxy that has statuses.
+/// An access log of the proxy that the agent can read.
 #[derive(Clone, Debug)]
 pub struct ChosenLog {
     /// Its path, as nginx's configuration has it.
@@ -33,6 +33,8 @@ pub struct ChosenLog {
     pub buffering: Buffering,
     /// The value of `if=`.
     pub condition: Option<String>,
+    /// The format has no status, or is unknown and read as `combined`. Lines still show requests.
+    pub format_problem: Option<NoLog>,
     pub(crate) format: Format,
     /// Some servers or locations of the proxy do not write to it.
     pub(crate) is_bypassed: bool,
@@ -55,7 +57,7 @@ pub enum Buffering {
     UntilFull,
 }
 
-/// Why the agent can read no access log.
+/// Why the agent can read no access log, or not its statuses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoLog {
     #[error("the node has no HTTP proxy")]
@@ -110,6 +112,9 @@ impl Buffering {
 impl ChosenLog {
     /// Why statuses may be missing from the log, or come too late for a watch.
     pub fn describe_status_gap(&self) -> Option<String> {
+        if let Some(problem) = &self.format_problem {
+            return Some(problem.to_string());
+        }
         if let Some(condition) = &self.condition {
             return Some(format!("the access log has if={condition}"));
         }
@@ -134,9 +139,12 @@ impl ChosenLog {
         } = self.fields;
         let count = |fields: &[bool]| fields.iter().filter(|has| **has).count();
         (
+            self.format_problem.is_none(),
+            self.format.has_status,
             self.condition.is_none(),
             !self.buffering.is_too_slow(),
             path,
+            self.format.has_original_path(),
             count(&[host, request_time]),
             Reverse(self.buffering),
             count(&[method, upstream_status, time]),
@@ -233,10 +241,15 @@ fn examine(
     }
 
     let format_name = format_name_of(log);
-    let format = match Format::find(&format_name, conf) {
-        Some(format) if format.has_status => format,
-        Some(_) => return Err(NoLog::NoStatus(format_name)),
-        None => return Err(NoLog::UnknownFormat(format_name)),
+    let (format, format_problem) = match Format::find(&format_name, conf) {
+        Some(format) if format.has_status => (format, None),
+        Some(format) => (format, Some(NoLog::NoStatus(format_name.clone()))),
+        None => {
+            let problem = NoLog::UnknownFormat(format_name.clone());
+            // Most formats begin like this one.
+            let guess = Format::find(COMBINED, conf).ok_or_else(|| problem.clone())?;
+            (guess, Some(problem))
+        }
     };
     let is_same = |other: &&Directive| other.args == log.args;
     let is_bypassed = servers
@@ -254,6 +267,7 @@ fn examine(
         fields: format.fields,
         buffering: writers.map(Buffering::of).max().unwrap_or_default(),
         condition: find_option(log, "if=").map(str::to_owned),
+        format_problem,
         format,
         is_bypassed,
         siblings: siblings.map(|other| other.first().to_owned()).collect(),

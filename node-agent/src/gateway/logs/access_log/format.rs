@@ -29,6 +29,7 @@ pub struct Fields {
 /// What a line says about its request. A value that is missing or ambiguous is `None`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response<'a> {
+    /// 0 if the format has none.
     pub status: u16,
     /// The status of the last upstream that was tried.
     pub upstream_status: Option<u16>,
@@ -127,6 +128,11 @@ impl Format {
         })
     }
 
+    /// Whether the lines of Kong's error pages have the client's path too.
+    pub(super) fn has_original_path(&self) -> bool {
+        self.target_source != TargetSource::DecodedPath
+    }
+
     /// Returns `None` if the line has another format, or no unambiguous status. `buffer` takes a
     /// target that has escapes.
     pub fn read<'a>(&self, line: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<Response<'a>> {
@@ -145,7 +151,11 @@ impl Format {
         };
         let request_time_ms = get(Slot::RequestTime).and_then(parse_millis);
         Some(Response {
-            status: parse_number(get(Slot::Status)?)?,
+            status: if self.has_status {
+                parse_number(get(Slot::Status)?)?
+            } else {
+                0
+            },
             upstream_status: get(Slot::UpstreamStatus).and_then(parse_last_status),
             request_time_ms: request_time_ms.and_then(|ms| ms.try_into().ok()),
             time: get(Slot::Time),

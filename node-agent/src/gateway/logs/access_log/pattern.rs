@@ -223,6 +223,9 @@ impl<'a> Search<'_, 'a> {
                 *agreed = None;
             }
         }
-        agreed[Slot::Status as usize].map(drop).ok_or(Ambiguous)
+        if agreed[Slot::Status as usize] != self.current[Slot::Status as usize] {
+            return Err(Ambiguous);
+        }
+        Ok(())
     }
 }

@@ -6,6 +6,7 @@ use super::*;
 use crate::gateway::conf::nginx_conf;
 
 const FORMATS: &str = "log_format rich '$host $request_time $status \"$request\"'; \
+    log_format decoded '$host $request_time $status $uri'; \
     log_format bare '$request';";
 
 /// The chosen log and its gap, or why there is none.
@@ -60,6 +61,8 @@ fn the_most_useful_log_is_chosen_or_the_obstacle_is_named() {
     for (logs, expected) in [
         ("a, b", "a"),
         ("a, b rich", "b"),
+        ("a decoded, b", "b"),
+        ("a other, b bare, c decoded", "c"),
         ("a rich if=$x, b", "b"),
         ("a rich buffer=1m, b", "b"),
         ("a rich buffer=1m flush=1s, b rich", "b"),

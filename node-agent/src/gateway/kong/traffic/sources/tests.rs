@@ -17,6 +17,8 @@ use crate::gateway::logs::log_file::LogFile;
 const CONF: &str = "http { log_format plain '$status $request_uri';
     log_format timed '$status $request_uri $msec';
     log_format upstream '$status $request_uri $upstream_status';
+    log_format lasting '$status $request_uri $request_time';
+    log_format bare '$request_uri';
     log_format tall '{\n$status\n$request_uri }'; }";
 /// The key under which a log counts the routes 1 and 2 together.
 const GROUP: RouteKey = 12;
@@ -38,7 +40,7 @@ impl RouteLookup for World {
     }
 
     fn list_groups(&self) -> Groups {
-        vec![(GROUP, vec![1, 2]), (34, vec![3, 4])]
+        vec![(GROUP, vec![1, 2]), (34, vec![3, 4]), (23, vec![2, 3])]
     }
 }
 
@@ -67,6 +69,7 @@ struct Node {
     old_worker: Option<i32>,
     failures: FailureCounts,
     metrics: Option<String>,
+    has_counter: bool,
 }
 
 impl Node {
@@ -97,6 +100,7 @@ impl Node {
             old_worker: None,
             failures: FailureCounts::new(),
             metrics: None,
+            has_counter: true,
         };
         node.sample(0, "");
         node
@@ -113,8 +117,8 @@ impl Node {
             Age::Fresh
         };
         let lines = self.log.as_mut().map(|log| {
-            log.read(age, &mut self.probes, &mut |_, _, target, _| {
-                str::from_utf8(&target[1..]).ok()?.parse().ok()
+            log.read(age, &mut self.probes, &mut |response, _| {
+                str::from_utf8(&response.target?[1..]).ok()?.parse().ok()
             })
         });
         let scrape = self.metrics.take().map(|body| {
@@ -132,7 +136,7 @@ impl Node {
         let inputs = Inputs {
             lines: lines.unwrap_or_default(),
             failures: Some(std::mem::take(&mut self.failures)),
-            counted: Some(counted),
+            counted: self.has_counter.then_some(counted),
             scrape,
         };
         let mut sample = TrafficSample {
@@ -302,6 +306,7 @@ fn without_a_log_the_metrics_give_routes_and_times() {
     assert_eq!(counts.slower, [3, 3, 0, 0, 0, 0, 0, 0]);
     assert_eq!(sample.answers[0].sent_at, Some(Timestamp(101_000)));
     assert_eq!(sample.blind_spots, BlindSpots::default());
+    assert!(sample.are_statuses_delayed);
 
     node.reload();
     node.metrics = Some(metric(1, 500, "kong", 9));
@@ -329,4 +334,84 @@ fn metrics_replace_only_the_groups_that_they_cover() {
     // The counters stand still once the plugin is deleted.
     let frozen = [9; 20].map(sample_at);
     assert_eq!(frozen.last(), Some(&[0, 0, 2, 1, 1]));
+}
+
+#[test]
+fn a_group_stays_with_the_log_if_a_route_would_be_lost() {
+    for (counted, failing) in [(&[1][..], GROUP), (&[1, 2], 23)] {
+        let mut node = Node::start("log plain");
+        node.world.has_hosts = true;
+        for total in 1..10 {
+            node.metrics = Some(
+                counted
+                    .iter()
+                    .map(|route| metric(*route, 200, "service", 9 * total))
+                    .collect(),
+            );
+            let sample = node.sample(10, &format!("{}500 /{failing}\n", "200 /12\n".repeat(9)));
+            assert_eq!(sum_route(&sample, failing).server_errors, 1);
+            assert_eq!(sum_route(&sample, GROUP).successes, 9);
+        }
+    }
+}
+
+#[test]
+fn a_conditional_log_gives_the_routes_that_the_metrics_lack() {
+    let mut node = Node::start("log plain if=$failed");
+    node.metrics = Some(metric(1, 500, "kong", 1));
+    node.sample(0, "");
+    node.metrics = Some(metric(1, 500, "kong", 2));
+    let sample = node.sample(2, "500 /1\n500 /2\n");
+    assert_eq!(
+        [1, 2].map(|route| sum_route(&sample, route).server_errors),
+        [1, 1]
+    );
+}
+
+#[test]
+fn successful_retries_excuse_no_other_route() {
+    let mut node = Node::start("log plain");
+    node.failures.insert(Some(1), 6);
+    assert_eq!(node.sample(2, "200 /1\n503 /2\n").counts.upstream_errors, 0);
+}
+
+#[test]
+fn websockets_of_old_workers_count_for_no_route() {
+    for (setting, text) in [
+        ("log plain", "101 /1\n200 /1\n"),
+        ("log lasting", "101 /1 60.000\n101 /1 0.500\n"),
+    ] {
+        let mut node = Node::start(setting);
+        node.reload();
+        assert_eq!(sum_route(&node.settle(2, text), 1).successes, 1);
+        node.old_worker = None;
+        assert_eq!(sum_route(&node.settle(2, text), 1).successes, 2);
+    }
+}
+
+#[test]
+fn health_checks_and_stream_sessions_do_not_make_a_log_silent() {
+    for text in ["", "::1 [01/Jan/1970:00:01:40 +0000] TCP 200 1 1 0.001\n"] {
+        let mut node = Node::start("log");
+        node.world.has_clients = true;
+        assert_eq!(node.settle(2, &text.repeat(2)).blind_spots.statuses, None);
+    }
+}
+
+#[test]
+fn a_log_in_a_poor_format_gives_what_it_has() {
+    let combined = "::1 - - [01/Jan/1970:00:01:40 +0000] \"GET /1 HTTP/1.1\" 500 5\n";
+    for (setting, line, answers) in [
+        ("log unknown", combined, 1),
+        ("log unknown", "{}\n", 0),
+        ("log bare", "/1\n", 0),
+    ] {
+        let mut node = Node::start(setting);
+        node.has_counter = false;
+        let sample = node.sample(0, line);
+        assert!(sample.is_counted && sample.blind_spots.statuses.is_some());
+        assert_eq!(sample.counts.requests, 1);
+        assert_eq!(sum_route(&sample, 1).answers(), answers);
+        assert_eq!(sample.blind_spots.paths.is_some(), answers == 0);
+    }
 }

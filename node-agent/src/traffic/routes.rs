@@ -170,14 +170,13 @@ impl RouteRecorder {
         {
             let at = sent_at.unwrap_or(self.now).min(self.now);
             self.note_request(at);
-            // A request belongs to the release that ran when it began.
-            let began_at = sent_at
-                .unwrap_or(previous_sample_at)
-                .minus_ms(counts.mean_time_ms().unwrap_or_default());
+            // A long request or a websocket of an old worker counts when it ends. Without these,
+            // a route would show only its quick denials for a while after a reload.
+            let earliest = sent_at.unwrap_or(previous_sample_at);
             if !self
                 .gaps
                 .iter()
-                .any(|gap| at > gap.after && began_at <= gap.until)
+                .any(|gap| at > gap.after && earliest <= gap.until)
             {
                 self.ledger.record(route, counts, at);
             }

@@ -76,11 +76,7 @@ fn answers_of_the_former_release_do_not_count_for_the_new_one() {
         (5_000, 1, vec![answer(500, 1, None)]),
         (5_100, 2, vec![answer(500, 1, None)]),
         (5_400, 2, vec![answer(500, 1, None)]),
-        (
-            6_000,
-            2,
-            vec![answer(200, 1, None), answer(500, 2_000, None)],
-        ),
+        (6_000, 2, vec![answer(200, 1, None)]),
         (
             9_000,
             2,

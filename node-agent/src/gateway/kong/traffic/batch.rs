@@ -15,8 +15,6 @@ pub(super) struct Batch {
     /// The 502, 503 and 504 for which the source names no upstream. Either Kong answered for an
     /// upstream that failed, or a plugin sent them. Only the error log can tell which.
     pub gateway_errors: u32,
-    /// For a batch of websockets, how long the longest was open; `u32::MAX` if that is unknown.
-    pub websocket_ms: Option<u32>,
 }
 
 impl Batch {

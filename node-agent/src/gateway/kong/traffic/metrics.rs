@@ -111,7 +111,6 @@ impl Metrics {
                     period: Some(period),
                     counts,
                     gateway_errors,
-                    websocket_ms: None,
                 });
             let batches: Vec<_> = batches.collect();
             if self.routes.len() > MAX_KEYS {

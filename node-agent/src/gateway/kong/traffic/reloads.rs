@@ -8,7 +8,6 @@ use std::collections::{BTreeSet, VecDeque};
 
 use kctl_shared::time::Timestamp;
 
-use super::batch::Batch;
 use crate::gateway::TrafficSample;
 use crate::gateway::logs::access_log::{Buffering, Period};
 
@@ -90,16 +89,6 @@ impl Reloads {
     /// Whether the whole period lies after the latest reload.
     pub fn is_present(&self, period: Period) -> bool {
         period.earliest >= self.present_since()
-    }
-
-    /// Whether these may be websockets of an old worker. nginx logs them only when they close.
-    pub fn may_be_old_websockets(&self, batch: &Batch) -> bool {
-        let (Some(open_ms), Some(closed)) = (batch.websocket_ms, batch.period.or(self.interval))
-        else {
-            return false;
-        };
-        !self.are_old_buffers_read()
-            && closed.earliest.minus_ms(open_ms.into()) < self.present_since()
     }
 
     /// Whether a reload may fall into the period, so that its release is unknown.

@@ -20,9 +20,6 @@ use crate::gateway::logs::log_file::LogFile;
 pub(super) const MAX_AGE_MS: u64 = 600_000;
 /// Most batches with a route in one sample. Further lines count only for the node.
 const MAX_BATCHES: usize = 50_000;
-/// The times of the requests in a batch differ by less than this. So their mean tells whether they
-/// began before a reload.
-const TIME_STEP_MS: u32 = 250;
 /// What monitors ask Kong's APIs for.
 const MONITORED_PATHS: [&[u8]; 3] = [b"/status", b"/status/ready", b"/metrics"];
 /// The first segments of the Admin API's paths.
@@ -60,8 +57,6 @@ const ADMIN_SEGMENTS: &[&str] = &[
     "upstreams",
     "vaults",
 ];
-/// The status of a websocket.
-const SWITCHING_PROTOCOLS: u16 = 101;
 
 /// Finds the route of a response. If it gets a segment, the path of a route must name that.
 pub(super) type Attribute<'a> = dyn FnMut(&Response<'_>, Option<&str>) -> Option<RouteKey> + 'a;
@@ -152,8 +147,6 @@ impl AccessLog {
 struct BatchKey {
     route: Option<RouteKey>,
     earliest: Option<Timestamp>,
-    time_step: u32,
-    is_websocket: bool,
 }
 
 struct Counter<'a, 'f> {
@@ -212,14 +205,8 @@ impl Counter<'_, '_> {
         let key = BatchKey {
             route: self.find_route(&response),
             earliest: period.map(|period| period.earliest),
-            time_step: response.request_time_ms.unwrap_or_default() / TIME_STEP_MS,
-            is_websocket: response.status == SWITCHING_PROTOCOLS,
         };
         let batch = self.find_batch(key, period);
-        if key.is_websocket {
-            let open_ms = response.request_time_ms.unwrap_or(u32::MAX);
-            batch.websocket_ms = batch.websocket_ms.max(Some(open_ms));
-        }
         batch.counts += counts;
         if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
             batch.gateway_errors += 1;

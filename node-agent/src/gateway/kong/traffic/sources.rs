@@ -265,7 +265,7 @@ impl Sources {
         if lack != Lack::Hosts || has_lost_metrics {
             self.handover = Handover::default();
         }
-        let mut batches = match lack {
+        let batches = match lack {
             Lack::Hosts => self.handover.merge(logged, scraped, now),
             _ if prefers_metrics => {
                 self.drop_scraped_routes(&mut logged, routes);
@@ -278,7 +278,6 @@ impl Sources {
             self.handover
                 .review(&routes.list_groups(), is_during_change, now);
         }
-        batches.retain(|batch| !self.reloads.may_be_old_websockets(batch));
         self.add_answers(batches, sample);
     }
 

@@ -376,20 +376,6 @@ fn successful_retries_excuse_no_other_route() {
 }
 
 #[test]
-fn websockets_of_old_workers_count_for_no_route() {
-    for (setting, text) in [
-        ("log plain", "101 /1\n200 /1\n"),
-        ("log lasting", "101 /1 60.000\n101 /1 0.500\n"),
-    ] {
-        let mut node = Node::start(setting);
-        node.reload();
-        assert_eq!(sum_route(&node.settle(2, text), 1).successes, 1);
-        node.old_worker = None;
-        assert_eq!(sum_route(&node.settle(2, text), 1).successes, 2);
-    }
-}
-
-#[test]
 fn health_checks_and_stream_sessions_do_not_make_a_log_silent() {
     for text in ["", "::1 [01/Jan/1970:00:01:40 +0000] TCP 200 1 1 0.001\n"] {
         let mut node = Node::start("log");

@@ -187,6 +187,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         current: member_rx.clone(),
         dialer: dialer.clone(),
     });
+    let monitor = Arc::default();
     let session = Session {
         identity,
         members: Members::open(control_plane, &config.state_dir, dialer.clone()),
@@ -201,6 +202,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         packages: packages.clone(),
         references: Some(References::new(gateway.clone())),
         configs: Some(configs::Questions::new(gateway.clone(), leader.clone())),
+        monitor: Some(Arc::clone(&monitor)),
     };
     let session = tokio::spawn(session.run(shutdown.clone()));
 
@@ -238,7 +240,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         policy: config.policy(),
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
-        monitor: Default::default(),
+        monitor,
     };
     tokio::select! {
         // An action in progress may be dropped: every durable step can be repeated.

@@ -11,6 +11,7 @@ mod search;
 mod stream;
 mod upload;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
@@ -36,6 +37,7 @@ use crate::leader::{CurrentMember, TIMEOUTS};
 use crate::ledger::LedgerState;
 use crate::members::Members;
 use crate::packages::Packages;
+use crate::traffic::Monitor;
 pub use downloads::Downloads;
 use search::MemberSearch;
 use stream::OpenStream;
@@ -133,6 +135,8 @@ pub struct Session {
     pub references: Option<References>,
     /// Answers questions about plugin configurations; `None` in the boot gate.
     pub configs: Option<configs::Questions>,
+    /// Gets the routes to watch, even while the agent's loop is busy; `None` in the boot gate.
+    pub monitor: Option<Arc<Monitor>>,
 }
 
 impl Session {

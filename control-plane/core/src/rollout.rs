@@ -38,6 +38,7 @@ mod on_failure;
 mod preflight;
 pub mod rehearsal;
 mod rescue;
+pub mod route_watches;
 pub mod runbook;
 mod served;
 pub mod traffic;

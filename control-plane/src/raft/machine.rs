@@ -94,6 +94,8 @@ impl Machine {
             let caller = callers.next().map_or(CONTROL_PLANE, String::as_str);
             // A new node changes only its own spec, so the other sessions need not wake.
             let is_registration = matches!(command, Command::RegisterNode { .. });
+            // The end of a watch changes no spec, but agents stop reporting its routes.
+            concerns_agents |= matches!(command, Command::ConcludeWatch { .. });
 
             let before = AgentInputs::of(&self.state);
             outcomes.push(apply_by(&mut self.state, stamp, caller, command));

@@ -296,6 +296,7 @@ async fn receive_spec(
         packages: Packages::read_only(&config.lua_dir),
         references: None,
         configs: None,
+        monitor: None,
     };
 
     let shutdown = CancellationToken::new();

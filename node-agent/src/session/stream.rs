@@ -149,6 +149,11 @@ impl<'a> OpenStream<'a> {
                     .map_err(|_| SessionEnd::Closed)?,
                 Err(fault) => tracing::error!(%fault, "unreadable spec"),
             },
+            ControlBody::WatchRoutes(watches) => match (&session.monitor, watches.try_into()) {
+                (Some(monitor), Ok(watches)) => monitor.watch_routes(watches),
+                (None, Ok(_)) => {}
+                (_, Err(fault)) => tracing::error!(%fault, "unreadable list of routes to watch"),
+            },
             ControlBody::Ack(ack) => self.renew_lease(ack.seq),
             ControlBody::NotLeader(redirect) => {
                 return Err(SessionEnd::Redirected(redirect.leader));

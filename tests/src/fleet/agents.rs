@@ -318,6 +318,7 @@ impl Agent {
             rejection: watch::Sender::new(None),
             packages,
             references: None,
+            monitor: None,
             configs: None,
         };
         tasks.spawn(session.run(shutdown));

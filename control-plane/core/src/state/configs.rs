@@ -210,6 +210,7 @@ pub(super) fn conclude_watch(
 
     let watch = newest.watch.as_mut().ok_or_else(not_watched)?;
     watch.outcome = Some(outcome);
+    watch.scopes.clear();
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),
         revision,

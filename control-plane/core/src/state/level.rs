@@ -87,6 +87,11 @@ impl Command {
                 what: Intervention::Undo,
                 ..
             } => Level::FIVE,
+            Self::SetConfigs { revision, .. }
+                if revision.watch.iter().any(|watch| !watch.scopes.is_empty()) =>
+            {
+                Level::FIVE
+            }
             Self::SetConfigs { revision, .. } if revision.watch.is_some() => Level::FOUR,
             Self::ConcludeWatch { .. }
             | Self::ChangeEphemeral {

@@ -14,6 +14,7 @@ use kctl_core::rollout::configs::explain_wait;
 use kctl_core::rollout::fleet::{AgentReport, Fleet};
 use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::rollout::plan;
+use kctl_core::rollout::route_watches::list_changes;
 use kctl_core::state::command::{Event, Rejection};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
 use kctl_core::state::maintenance::GroupChange;
@@ -193,6 +194,29 @@ impl Cluster {
         };
         self.report(0, Some(report));
     }
+}
+
+#[test]
+fn all_nodes_watch_the_routes_of_a_revision_until_it_has_an_outcome() {
+    let mut cluster = Cluster::new();
+    let watch = RevisionWatch {
+        check: TrafficCheck::Enforce,
+        scopes: BTreeSet::from([Default::default()]),
+        ..RevisionWatch::default()
+    };
+    let revision = ConfigRevision {
+        watch: Some(watch),
+        ..revision(1)
+    };
+    cluster.set_revision(revision).unwrap();
+    let changes = list_changes(&cluster.state, &cluster.fleet, &node(1));
+    assert_eq!(changes[0].key, format!("{}/1", group()));
+
+    cluster.run_leader();
+    cluster.report_done(0, BTreeMap::new());
+    cluster.run_leader();
+    assert!(cluster.newest().outcome().is_some());
+    assert!(list_changes(&cluster.state, &cluster.fleet, &node(1)).is_empty());
 }
 
 fn successes(count: u64) -> Counts {

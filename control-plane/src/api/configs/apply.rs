@@ -5,12 +5,14 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried.
 
+use kctl_kong_config::compare::Change;
 use kctl_kong_config::{Entry, exchange};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_shared::routes::RouteScope;
 use kctl_shared::time::Timestamp;
 
 use super::compare::ComparedRequest;
@@ -18,6 +20,7 @@ use super::views::summarize;
 use crate::admission;
 use crate::api::Api;
 use crate::api::comparisons::sealing_context;
+use crate::rollout::route_watches::collect_scopes;
 use crate::state::command::{Command, Event};
 use crate::state::configs::{ConfigRevision, RevisionWatch};
 use crate::state::operation::{RequestKey, TrafficCheck};
@@ -93,7 +96,7 @@ impl Api {
                 "a newer revision has come",
             ));
         }
-        let mut comparison = compared.view();
+        let mut comparison = self.comparison_view(&compared, update.check);
         if update.undo_to.is_some() {
             name_entries_in_problems(&mut comparison.problems, &update.request.entries);
         }
@@ -148,10 +151,7 @@ impl Api {
         // Store the set before proposing the revision, which only refers to it.
         let bytes =
             serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-        // Older members cannot store that the traffic is watched after a revision.
-        let can_watch = self
-            .consensus
-            .with_state(|state| state.feature_level >= Level::FOUR);
+        let level = self.consensus.with_state(|state| state.feature_level);
         let revision = ConfigRevision {
             number: compared.base + 1,
             set: self
@@ -170,10 +170,7 @@ impl Api {
             reason: update.reason,
             at: Timestamp::now(),
             applied: None,
-            watch: can_watch.then(|| RevisionWatch {
-                check: update.check,
-                ..RevisionWatch::default()
-            }),
+            watch: build_watch(level, update.check, &compared.answer.comparison.changes),
         };
 
         let command = Command::SetConfigs {
@@ -198,6 +195,23 @@ impl Api {
                 .map(|revision| revision.number)
         })
     }
+}
+
+/// Builds the watch of a revision, as far as members of this feature level can store it.
+fn build_watch(level: Level, check: TrafficCheck, changes: &[Change]) -> Option<RevisionWatch> {
+    let mut watch = RevisionWatch {
+        check,
+        ..RevisionWatch::default()
+    };
+    if level >= Level::FIVE {
+        // A configuration that moves is a deletion and a creation, so both scopes are here.
+        watch.scopes = collect_scopes(changes.iter().map(|Change { names, .. }| RouteScope {
+            route: names.route.clone(),
+            service: names.service.clone(),
+            is_partial: names.consumer.is_some() || names.consumer_group.is_some(),
+        }));
+    }
+    (level >= Level::FOUR).then_some(watch)
 }
 
 /// Prefixes each problem with the configuration that it is about. An undo needs this, because the

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::configs::{Finishing, SecretFields};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::NodeId;
+use kctl_shared::routes::RouteScope;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -78,6 +79,10 @@ pub struct RevisionWatch {
     /// Since when Kong has the revision.
     pub written_at: Option<Timestamp>,
     pub outcome: Option<WatchOutcome>,
+    /// The old and new scopes of the configurations that the revision creates, changes or deletes.
+    /// From feature level 5. Empty once the watch has an outcome.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub scopes: BTreeSet<RouteScope>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,186 @@
+//! Derives which routes a node reports: those of each change in progress that it serves.
+//!
+//! Unchanged nodes report them too, because changed nodes are compared with them. This is soft
+//! state: it is no part of a spec, and agents do not store it.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::routes::{RouteScope, RouteSelector};
+
+use super::fleet::Fleet;
+use crate::state::configs::ConfigRevision;
+use crate::state::model::{ClusterState, Group};
+use crate::state::operation::{Operation, OperationKind, TrafficCheck};
+
+/// Most scopes of one change. Every node gets them, and this many take about 10 KiB.
+pub const MAX_SCOPES: usize = 256;
+
+/// The key under which agents report the routes of an operation.
+pub fn operation_key(operation: &Operation) -> String {
+    operation.id.to_string()
+}
+
+/// The key under which agents report the routes of a revision of configurations.
+pub fn revision_key(group: &GroupName, revision: &ConfigRevision) -> String {
+    format!("{group}/{}", revision.number)
+}
+
+/// A change whose routes a node reports.
+#[derive(Debug)]
+pub struct WatchedChange<'a> {
+    pub key: String,
+    subject: Subject<'a>,
+}
+
+#[derive(Debug)]
+enum Subject<'a> {
+    Release(&'a Operation),
+    Removal(&'a Operation),
+    Revision(&'a BTreeSet<RouteScope>),
+}
+
+/// Changes whenever the selector of a [`WatchedChange`] does. Thousands of sessions keep and
+/// compare this, which is much cheaper than the selector.
+#[derive(Debug, PartialEq, Eq)]
+pub struct WatchVersion {
+    key: String,
+    /// A removal only ever adds to its recorded entities.
+    entity_count: usize,
+}
+
+impl WatchedChange<'_> {
+    pub fn version(&self) -> WatchVersion {
+        WatchVersion {
+            key: self.key.clone(),
+            entity_count: match self.subject {
+                Subject::Removal(operation) => operation.entities.len(),
+                Subject::Release(_) | Subject::Revision(_) => 0,
+            },
+        }
+    }
+
+    pub fn build_selector(&self) -> RouteSelector {
+        match self.subject {
+            Subject::Release(operation) => RouteSelector {
+                plugin: Some(operation.plugin.to_string()),
+                scopes: BTreeSet::new(),
+            },
+            // Once the entities are deleted, Kong no longer knows the plugin's routes.
+            Subject::Removal(operation) => RouteSelector {
+                plugin: Some(operation.plugin.to_string()),
+                scopes: collect_scopes(
+                    operation.entities.values().map(|place| decode_scope(place)),
+                ),
+            },
+            Subject::Revision(scopes) => RouteSelector {
+                plugin: None,
+                scopes: scopes.clone(),
+            },
+        }
+    }
+}
+
+/// Lists the changes whose routes `node` reports. It visits no other node.
+pub fn list_changes<'a>(
+    state: &'a ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+) -> Vec<WatchedChange<'a>> {
+    let Some(record) = state.nodes.get(node) else {
+        return Vec::new();
+    };
+    let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
+    // Configurations reach the whole hybrid cluster of the node that writes them. After an
+    // election, that node may report later than this one, whose watch must not end meanwhile.
+    let is_served_here = |applier: &NodeId| {
+        fleet
+            .status(applier)
+            .is_none_or(|status| status.kong.cluster == cluster)
+    };
+
+    let mut changes = Vec::new();
+    for (name, group) in &state.groups {
+        let is_member = *name == record.group;
+        if !is_member && cluster.is_empty() {
+            continue;
+        }
+        for operation in list_checked_operations(state, group) {
+            let applier = find_applier_or_peer(operation);
+            let subject = match operation.kind {
+                OperationKind::Remove if is_member || applier.is_some_and(is_served_here) => {
+                    Subject::Removal(operation)
+                }
+                _ if is_member => Subject::Release(operation),
+                _ => continue,
+            };
+            let key = operation_key(operation);
+            changes.push(WatchedChange { key, subject });
+        }
+
+        let applier = group.configs.applier.as_ref().map(|(node, _)| node);
+        if is_member || applier.is_some_and(is_served_here) {
+            changes.extend(find_checked_revision(name, group));
+        }
+    }
+    changes
+}
+
+/// An operation has no applier at its very start and end. Another of its nodes stands in then.
+fn find_applier_or_peer(operation: &Operation) -> Option<&NodeId> {
+    match &operation.applier {
+        Some(applier) => Some(&applier.node),
+        None => operation.steps.last()?.nodes.keys().next(),
+    }
+}
+
+fn list_checked_operations<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+) -> impl Iterator<Item = &'a Operation> {
+    group
+        .plugins
+        .values()
+        .filter_map(|plugin| state.running_change(plugin))
+        .filter(|operation| operation.policy.traffic != TrafficCheck::Off)
+}
+
+fn find_checked_revision<'a>(name: &GroupName, group: &'a Group) -> Option<WatchedChange<'a>> {
+    let revision = group.configs.newest()?;
+    let watch = revision.watch.as_ref()?;
+    // The outcome of the watch clears its scopes.
+    let is_checked = watch.check != TrafficCheck::Off && !watch.scopes.is_empty();
+    is_checked.then(|| WatchedChange {
+        key: revision_key(name, revision),
+        subject: Subject::Revision(&watch.scopes),
+    })
+}
+
+/// Collects up to [`MAX_SCOPES`] distinct scopes. A larger change may affect any route.
+pub fn collect_scopes(all: impl IntoIterator<Item = RouteScope>) -> BTreeSet<RouteScope> {
+    let mut scopes = BTreeSet::new();
+    for scope in all {
+        scopes.insert(scope);
+        if scopes.len() > MAX_SCOPES {
+            return BTreeSet::from([RouteScope {
+                is_partial: true,
+                ..RouteScope::default()
+            }]);
+        }
+    }
+    scopes
+}
+
+/// Decodes the stored form in [`Operation::entities`], such as `route+consumer route=R,consumer=C`.
+fn decode_scope(place: &str) -> RouteScope {
+    let (_, targets) = place.split_once(' ').unwrap_or_default();
+    let mut scope = RouteScope::default();
+    for target in targets.split_terminator(',') {
+        match target.split_once('=') {
+            Some(("route", route)) => scope.route = Some(route.to_owned()),
+            Some(("service", service)) => scope.service = Some(service.to_owned()),
+            _ => scope.is_partial = true,
+        }
+    }
+    scope
+}

@@ -1,0 +1,162 @@
+//! Sends an agent what has changed for it, in the form for its feature level.
+
+use std::sync::Arc;
+
+use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
+use kctl_shared::name::NodeId;
+use kctl_shared::nonce;
+use kctl_shared::proto::agent::{self as pb, control_message::Body as ToAgent};
+use kctl_shared::routes::RouteWatches;
+use kctl_shared::spec::NodeSpec;
+
+use super::handshake::ConnectedAgent;
+use super::{AgentStream, SessionEnded};
+use crate::desired::node_spec;
+use crate::rollout::route_watches::{self, WatchVersion, WatchedChange};
+
+/// The values that the agent got last, so that only changes are sent.
+#[derive(Default)]
+pub(super) struct LastSent {
+    /// `None` at first, because the agent may still have watches from an earlier session.
+    watches: Option<Vec<WatchVersion>>,
+    spec: Option<SpecKey>,
+    member_urls: Arc<[String]>,
+    trusted_authorities: Arc<str>,
+}
+
+/// The parts of a spec that decide whether the agent must get it again.
+#[derive(PartialEq, Eq)]
+struct SpecKey {
+    hash: String,
+    /// The spec's generation, if it lets the node leave the cluster with its plugins. The hash does
+    /// not cover that permission.
+    released_at: Option<u64>,
+}
+
+impl AgentStream {
+    /// Sends the agent the cluster's certificate authorities, if they changed.
+    pub(super) async fn send_changed_trust(
+        &self,
+        level: Option<Level>,
+        authorities: &Arc<str>,
+        last_sent: &mut LastSent,
+    ) -> Result<(), SessionEnded> {
+        // An agent of level 1 ends the session at a message that it does not know.
+        let can_read_trust = level >= Some(Level::TWO);
+        if can_read_trust && *authorities != last_sent.trusted_authorities {
+            last_sent.trusted_authorities.clone_from(authorities);
+            let trusted = authorities.to_string();
+            self.send(ToAgent::Trust(pb::Trust { trusted })).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the agent the members, the routes to watch and its spec, each only if it changed.
+    pub(super) async fn send_changes(
+        &self,
+        agent: &ConnectedAgent,
+        level: Option<Level>,
+        urls: Arc<[String]>,
+        last_sent: &mut LastSent,
+    ) -> Result<(), SessionEnded> {
+        if urls != last_sent.member_urls {
+            self.send(ToAgent::Members(pb::Members {
+                urls: urls.to_vec(),
+            }))
+            .await?;
+            last_sent.member_urls = urls;
+        }
+
+        let node = &agent.handle.node;
+        let spec = self.api.consensus.with_state(|state| {
+            let is_present = state.nodes.get(node)?.silent_since().is_none();
+            is_present.then(|| node_spec(state, node))
+        });
+        let Some(spec) = spec else {
+            // The node has left the cluster, or is recorded as silent.
+            return self.end_session_of_absent_node(agent).await;
+        };
+
+        // Derived after the spec and sent before it, so that no change arrives before its watch.
+        // Older agents end the session at a message that they do not know.
+        if level >= Some(Level::FIVE)
+            && let Some(watches) = self.take_changed_watches(node, last_sent)
+        {
+            self.send(ToAgent::WatchRoutes((&watches).into())).await?;
+        }
+
+        let key = SpecKey {
+            hash: spec.hash(),
+            released_at: spec.released.then_some(spec.generation),
+        };
+        if last_sent.spec.as_ref() != Some(&key) {
+            self.send_spec(spec, &key.hash, level).await?;
+            last_sent.spec = Some(key);
+        }
+        Ok(())
+    }
+
+    /// The routes that the node has to report, unless this session has sent them already.
+    fn take_changed_watches(
+        &self,
+        node: &NodeId,
+        last_sent: &mut LastSent,
+    ) -> Option<RouteWatches> {
+        let inventory = &self.api.inventory;
+        self.api.consensus.with_state(|state| {
+            let changes =
+                inventory.with_fleet(|fleet| route_watches::list_changes(state, fleet, node));
+            let versions = Some(changes.iter().map(WatchedChange::version).collect());
+            if last_sent.watches == versions {
+                return None;
+            }
+            last_sent.watches = versions;
+            let watches = changes
+                .iter()
+                .map(|change| (change.key.clone(), change.build_selector()));
+            Some(watches.collect())
+        })
+    }
+
+    /// Ends the session, and tells the agent of a permanent node that it was decommissioned. An
+    /// ephemeral node was only presumed gone: its agent reconnects and registers anew.
+    async fn end_session_of_absent_node(&self, agent: &ConnectedAgent) -> Result<(), SessionEnded> {
+        // The nonce is the random id of the agent's installation. Only that of an ephemeral node,
+        // such as a pod, includes a group.
+        let is_ephemeral = nonce::group(&agent.identity.nonce).is_some();
+        if !is_ephemeral {
+            let node = &agent.handle.node;
+            let refused = pb::Refused {
+                code: Code::NODE_DECOMMISSIONED.into(),
+                message: format!("node {node} was decommissioned"),
+            };
+            self.send(ToAgent::Refused(refused)).await?;
+        }
+        Err(SessionEnded)
+    }
+
+    /// Sends the spec in the form that an agent of `level` can read.
+    async fn send_spec(
+        &self,
+        spec: NodeSpec,
+        hash: &str,
+        level: Option<Level>,
+    ) -> Result<(), SessionEnded> {
+        if let Some(level) = level {
+            return self
+                .send(ToAgent::Spec((&spec.at_level(level)).into()))
+                .await;
+        }
+
+        // An agent of kctl 0.1.0 reports no level, and has level 1 or 2 depending on its build.
+        // Send both forms; the agent keeps the first one that it can read.
+        let level_one = spec.clone().at_level(Level::ONE);
+        let level_two = spec.at_level(Level::TWO);
+        self.send(ToAgent::Spec((&level_two).into())).await?;
+        if level_one.hash() != hash {
+            self.send(ToAgent::Spec((&level_one).into())).await?;
+        }
+        Ok(())
+    }
+}

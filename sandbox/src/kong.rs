@@ -16,6 +16,7 @@
 //!
 //! Messages and log lines copy Kong's, including its file names and line numbers.
 
+mod access_log;
 mod api;
 mod cli;
 mod conf;

@@ -1,4 +1,4 @@
-//! Writes the stand-in's error log and the access log of its proxy, in nginx's formats.
+//! Writes the stand-in's error log, in nginx's format.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -65,35 +65,6 @@ pub fn write(level: &str, message: &str) {
         // A full disk must not take the node down; nginx drops the line too.
         let _ = sink.file.write_all(line.as_bytes());
     }
-}
-
-static ACCESS_LOG: Mutex<Option<File>> = Mutex::new(None);
-
-/// Opens the file that `proxy_access_log` names.
-pub fn open_access(prefix: &Path, setting: &str) {
-    let name = setting
-        .split_whitespace()
-        .next()
-        .filter(|name| *name != "off" && !name.starts_with("syslog:"));
-    if let Ok(mut access) = ACCESS_LOG.lock() {
-        *access = name.and_then(|name| {
-            OpenOptions::new()
-                .create(true)
-                .append(true)
-                .open(prefix.join(name))
-                .ok()
-        });
-    }
-}
-
-/// Logs one request to the proxy.
-pub fn access(client: std::net::IpAddr, request: &str, status: u16) {
-    let Ok(mut access) = ACCESS_LOG.lock() else {
-        return;
-    };
-    let Some(file) = access.as_mut() else { return };
-    let time = Zoned::now().strftime("%d/%b/%Y:%H:%M:%S %z");
-    let _ = file.write_all(format!("{client} - - [{time}] \"{request}\" {status}\n").as_bytes());
 }
 
 /// Local time as nginx and Kong's command line print it.

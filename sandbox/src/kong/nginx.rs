@@ -21,10 +21,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use crate::kong::conf::Conf;
-use crate::kong::{directives, log, prefix, raw, shm, version};
+use crate::kong::{access_log, directives, log, prefix, raw, shm, version};
 use cycle::{Cycle, CycleError, Trigger};
 use worker::Worker;
 
+pub use cycle::parse_duration;
 pub use serve::{Incoming, Reply};
 
 /// Hidden first argument that makes `kong` the nginx of a prefix.
@@ -133,7 +134,7 @@ fn start(prefix: &Path, title: Option<raw::Title>) -> Result<(), String> {
             log_path.display()
         )
     })?;
-    log::open_access(prefix, conf.text("proxy_access_log"));
+    access_log::open(prefix, &conf);
 
     let shared = shm::SharedMemory::new()
         .map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;

@@ -1,7 +1,7 @@
 //! The prefix directory, where Kong's command line writes the files that nginx runs on.
 //!
-//! The stand-in's master takes its settings from `.kong_env`, and its Lua search paths from the
-//! rendered nginx configuration. Most other lines of that only imitate the files of a real Kong.
+//! The stand-in's master takes its settings from `.kong_env`, and its Lua search paths and access
+//! logs from the rendered nginx configuration. Most other lines of that only imitate a real Kong.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use crate::kong::conf::{Conf, grammar, yaml};
 use crate::kong::lua::paths;
-use crate::kong::{directives, template, version};
+use crate::kong::{access_log, directives, template, version};
 
 /// Binding a lower port needs privileges.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
@@ -192,8 +192,25 @@ http {{
     )
 }
 
+/// Renders Kong's own `log_format`, and the arguments of the proxy's `access_log`.
+fn render_proxy_log(conf: &Conf) -> (String, String) {
+    let mut arguments = conf.text("proxy_access_log").to_owned();
+    if !version::since(3, 5, 0) {
+        return (String::new(), arguments);
+    }
+    if arguments != "off" && !arguments.contains(char::is_whitespace) {
+        arguments += " kong_log_format";
+    }
+    let format = format!(
+        "log_format kong_log_format '{} '\n    'kong_request_id: \"$kong_request_id\"';\n",
+        access_log::COMBINED
+    );
+    (format, arguments)
+}
+
 /// Renders `nginx-kong.conf`, the content of the `http` block.
 fn render_http_conf(conf: &Conf) -> String {
+    let (log_format, proxy_log) = render_proxy_log(conf);
     let prometheus_dict = if conf.has_plugin("prometheus") {
         "lua_shared_dict prometheus_metrics 5m;\n"
     } else {
@@ -210,27 +227,36 @@ lua_package_cpath      '{lua_cpath}';
 lua_socket_pool_size   {pool_size};
 lua_shared_dict kong 5m;
 {prometheus_dict}
+# injected nginx_http_* directives
+{http_directives}
 init_by_lua_block {{
     Kong = require 'kong'
     Kong.init()
 }}
 
+{log_format}
 server {{
     server_name kong;
-{proxy_listen}}}
+{proxy_listen}
+    access_log {proxy_log};
+
+    # injected nginx_proxy_* directives
+{proxy_directives}}}
 
 server {{
     server_name kong_admin;
-{admin_listen}}}
+{admin_listen}
+    access_log {admin_log};
+}}
 
 server {{
     server_name kong_status;
-{status_listen}}}
-
-# injected nginx_http_* directives
-{http_directives}
-# injected nginx_proxy_* directives
-{proxy_directives}",
+{status_listen}
+    access_log {status_log};
+}}
+",
+        admin_log = conf.text("admin_access_log"),
+        status_log = conf.text("status_access_log"),
         error_log = conf.text("proxy_error_log"),
         log_level = conf.text("log_level"),
         lua_path = paths::rendered_path(conf),

@@ -18,6 +18,7 @@ use axum::response::Response;
 use http::header::{HeaderValue, VIA};
 use serde_json::{Value, json};
 
+use crate::kong::access_log::{self, LoggedRequest};
 use crate::kong::lua::{CoroutineStop, drive};
 use crate::kong::nginx::{Incoming, Reply};
 use crate::kong::node::Node;
@@ -29,19 +30,17 @@ pub use router::Router;
 
 /// Answers a request to the proxy.
 pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
-    let client = incoming.peer.ip();
-    let head = &incoming.parts;
-    let request = format!("{} {} {:?}", head.method, head.uri, head.version);
-    let reply = answer(node, incoming).await;
-    let status = match &reply {
+    let mut logged = LoggedRequest::begin(&incoming);
+    let reply = answer(node, incoming, &mut logged).await;
+    logged.status = match &reply {
         Reply::Response(response) => response.status().as_u16(),
         Reply::Abort => 500,
     };
-    log::access(client, &request, status);
+    access_log::write(&logged);
     reply
 }
 
-async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
+async fn answer(node: &Rc<Node>, incoming: Incoming, logged: &mut LoggedRequest) -> Reply {
     // Another worker may have received a new declarative configuration.
     node.load_declarative_if_due();
     let route_match = node.router().find(&incoming);
@@ -50,6 +49,7 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
         Err(error) => return internal_error(&error.to_string()),
     };
 
+    logged.id = Some(request.id());
     warn_if_unsafe(node, &request);
     if let Err(error) = run_request_phases(node, &request).await {
         return internal_error(&error);
@@ -63,10 +63,15 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
         match upstream::send(incoming, route_match.as_ref(), &request).await {
             Ok((response, tunnel)) => {
                 upgrade = tunnel;
+                logged.upstream_status = Some(response.status().as_u16());
                 request.store_response(&response);
                 Some(response)
             }
             Err(failure) => {
+                // The other failures happen before nginx tries an upstream.
+                if matches!(failure.status, 502 | 504) {
+                    logged.upstream_status = Some(failure.status);
+                }
                 if let Some(message) = failure.log_message {
                     log::write("error", &format!("*5 {message}{}", request.log_context()));
                 }

@@ -175,7 +175,7 @@ fn worker_count(conf: &Conf) -> usize {
 }
 
 /// nginx's time notation: `3s`, `500ms`, `2m`, plain seconds.
-fn parse_duration(text: &str) -> Option<Duration> {
+pub fn parse_duration(text: &str) -> Option<Duration> {
     let unit_start = text
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len());

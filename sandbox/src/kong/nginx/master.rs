@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use super::{Cycle, CycleError, Trigger, Worker, binds, cycle};
 use crate::kong::raw::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use crate::kong::shm::SharedMemory;
-use crate::kong::{log, prefix, raw, version};
+use crate::kong::{access_log, log, prefix, raw, version};
 
 /// Old workers are told to drain this long after the new ones started.
 const HANDOVER_DELAY: Duration = Duration::from_millis(100);
@@ -183,7 +183,7 @@ impl Master<'_> {
                 &format!("open() \"{}\" failed ({error})", log_path.display()),
             );
         }
-        log::open_access(self.prefix, conf.text("proxy_access_log"));
+        access_log::open(self.prefix, &conf);
 
         let new_cycle = Cycle::init(
             self.prefix,

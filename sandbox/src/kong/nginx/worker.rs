@@ -13,7 +13,7 @@ use super::Cycle;
 use crate::kong::lua::Phase;
 use crate::kong::node::Node;
 use crate::kong::shm::SharedMemory;
-use crate::kong::{hybrid, log, plugin_servers, raw};
+use crate::kong::{access_log, hybrid, log, plugin_servers, raw};
 
 /// The exit code of a worker that cannot serve.
 const EXIT_FATAL: i32 = 2;
@@ -52,6 +52,7 @@ impl Worker<'_> {
             }
         };
         let end = LocalSet::new().block_on(&runtime, self.serve());
+        access_log::flush();
         match end {
             Ok(()) => {
                 log::write("notice", "exiting");

@@ -1,5 +1,7 @@
 //! Sends background traffic to the proxies of a development cluster, and records server errors.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -9,10 +11,12 @@ use serde_json::Value;
 
 use crate::cluster::get;
 use crate::kong_nodes::str_field;
+use crate::until;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(30);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends about thirty requests a second for `/r` to each node, until it is dropped.
+/// Sends requests to each node until it is dropped: by default about thirty a second, for `/r`.
 #[derive(Debug)]
 pub struct Clients {
     should_stop: Arc<AtomicBool>,
@@ -29,6 +33,26 @@ impl Clients {
 
     /// `send` makes one request for a URL with a query, and returns its status.
     pub fn start_with(nodes: &[Value], send: fn(&str) -> Option<u16>) -> Self {
+        // Tests check that kctl never prints this key.
+        Self::spawn(nodes, "/r?key=opensesame", REQUEST_INTERVAL, send)
+    }
+
+    /// Sends up to `per_second` requests for a path and query, one after the other.
+    pub fn start_at_rate(nodes: &[Value], target: &str, per_second: u32) -> Self {
+        Self::spawn(
+            nodes,
+            target,
+            Duration::from_secs(1) / per_second,
+            send_bare_request,
+        )
+    }
+
+    fn spawn(
+        nodes: &[Value],
+        target: &str,
+        interval: Duration,
+        send: fn(&str) -> Option<u16>,
+    ) -> Self {
         let should_stop = Arc::new(AtomicBool::new(false));
         let error_times: Arc<Mutex<Vec<Instant>>> = Arc::default();
         let mut request_counts = Vec::new();
@@ -37,17 +61,17 @@ impl Clients {
         for node in nodes {
             let count = Arc::new(AtomicU64::new(0));
             request_counts.push(Arc::clone(&count));
-            // Tests check that kctl never prints this key.
-            let url = format!("{}/r?key=opensesame", str_field(node, "proxy"));
+            let url = format!("{}{target}", str_field(node, "proxy"));
             let should_stop = Arc::clone(&should_stop);
             let error_times = Arc::clone(&error_times);
             threads.push(thread::spawn(move || {
                 while !should_stop.load(Ordering::Relaxed) {
+                    let sent_at = Instant::now();
                     if send(&url) == Some(500) {
                         error_times.lock().unwrap().push(Instant::now());
                     }
                     count.fetch_add(1, Ordering::Relaxed);
-                    thread::sleep(REQUEST_INTERVAL);
+                    thread::sleep(interval.saturating_sub(sent_at.elapsed()));
                 }
             }));
         }
@@ -69,10 +93,30 @@ impl Clients {
             .unwrap_or_default()
     }
 
+    /// Waits until each node has received `count` further requests.
+    pub fn wait_for_more_requests(&self, count: u64) {
+        let goal = self.fewest_requests() + count;
+        until("more requests", || {
+            (self.fewest_requests() >= goal).then_some(())
+        });
+    }
+
     /// When answers with status 500 arrived since the last call, oldest first.
     pub fn take_errors(&self) -> Vec<Instant> {
         std::mem::take(&mut self.error_times.lock().unwrap())
     }
+}
+
+/// Costs far less processor time than [`get`], which builds an HTTP client for each request.
+fn send_bare_request(url: &str) -> Option<u16> {
+    let (address, path) = url.strip_prefix("http://")?.split_once('/')?;
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
+    let request = format!("GET /{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    answer.split(' ').nth(1)?.parse().ok()
 }
 
 impl Drop for Clients {

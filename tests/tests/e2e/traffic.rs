@@ -10,6 +10,7 @@ mod lua_errors;
 mod rehearsal;
 mod releases;
 mod rescue;
+mod small_route;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput, get};
@@ -86,9 +87,7 @@ impl LiveRoute {
 /// Starts clients, and waits for enough requests to give kctl a baseline.
 fn start_clients(nodes: &[Value]) -> Clients {
     let clients = Clients::start(nodes);
-    until("the first requests", || {
-        (clients.fewest_requests() >= 100).then_some(())
-    });
+    clients.wait_for_more_requests(100);
     clients
 }
 

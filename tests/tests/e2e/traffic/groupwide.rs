@@ -20,18 +20,17 @@ const MISBEHAVES_BY_CONFIG: &str = "if conf.header == 'x-throws' then return con
 /// Starts a cluster in which kctl manages the plugin's configuration.
 fn start_with_managed_config(nodes: usize) -> LiveRoute {
     let route = LiveRoute::start(nodes, &access_phase(MISBEHAVES_BY_CONFIG));
-    let id = route
-        .cluster
-        .entities(&route.cluster.nodes()[0], PLUGIN)
-        .unwrap()[0]["id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
-    route.cluster.kctl(&["config", "adopt", &id, "-y"]).ok();
+    adopt_config(&route.cluster);
     route
 }
 
-fn set_header(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
+pub(super) fn adopt_config(cluster: &Cluster) {
+    let entities = cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap();
+    let id = entities[0]["id"].as_str().unwrap();
+    cluster.kctl(&["config", "adopt", id, "-y"]).ok();
+}
+
+pub(super) fn set_header(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
     cluster.kctl(
         &[
             &[
@@ -97,7 +96,7 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
 
     let stdout = cluster.kctl(&["config", "undo", "-y"]).ok();
     assert!(stdout.starts_with('✔'), "{stdout}");
-    assert!(stdout.contains("requests, no errors"), "{stdout}");
+    assert!(stdout.contains("no Lua errors"), "{stdout}");
 
     // The upstream fails right after a harmless change. kctl reports the 5xx, and undoes nothing.
     let started = set_header(cluster, "x-other", &["--detach"]);
@@ -174,5 +173,5 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
         &[],
     )
     .fails_with("with moody 2.0.0, needy began to throw");
-    assert_contains(&cluster.remove("needy").ok(), " requests, no errors");
+    assert_contains(&cluster.remove("needy").ok(), "no Lua errors");
 }

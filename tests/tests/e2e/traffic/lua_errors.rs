@@ -143,10 +143,7 @@ fn only_new_errors_of_the_plugin_itself_count() {
         pcall(function() error('caught') end))) end";
     let output = install(&cluster, "1.1.0", logs_caught_error, &["--bake", "1s"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(
-        output.stdout.contains(" requests, no errors; "),
-        "{output:?}"
-    );
+    assert!(output.stdout.contains("no Lua errors; "), "{output:?}");
     assert!(output.stdout.contains("no bake"), "{output:?}");
 
     // An error that the former release had too does not count, even if it is now on another line.
@@ -163,7 +160,7 @@ fn only_new_errors_of_the_plugin_itself_count() {
 
     let fix = install(&cluster, "1.4.0", "", &[]);
     assert_eq!(fix.code, 0, "{fix:?}");
-    assert!(fix.stdout.contains(" requests, no errors"), "{fix:?}");
+    assert!(fix.stdout.contains("no Lua errors"), "{fix:?}");
 }
 
 #[test]
@@ -272,7 +269,12 @@ fn the_result_claims_no_errors_only_if_the_error_log_is_readable() {
     let _clients = start_clients(&cluster.nodes());
     let output = install(&cluster, "1.1.0", "", &[]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.stdout.contains(" requests, no errors"), "{output:?}");
+    assert!(output.stdout.contains("no Lua errors"), "{output:?}");
+
+    assert_contains(&cluster.kctl(&["status"]).ok(), "STATUSES_UNSEEN");
+    assert_contains(&cluster.kctl(&["doctor"]).ok(), "STATUSES_UNSEEN");
+    let plan = install(&cluster, "1.1.1", "", &["--dry-run", "-o", "json"]).ok();
+    assert_contains(&plan, "kctl does not see status codes");
 
     restart_with_settings(node, &[("proxy_error_log", "/dev/null")]);
     let output = install(&cluster, "1.2.0", THROWS, &[]);
@@ -280,6 +282,6 @@ fn the_result_claims_no_errors_only_if_the_error_log_is_readable() {
         output.stdout.contains("cannot read the error log"),
         "{output:?}"
     );
-    assert!(!output.stdout.contains("no errors"), "{output:?}");
+    assert!(!output.stdout.contains("no Lua errors"), "{output:?}");
     assert_contains(&cluster.kctl(&["status"]).stdout, "ERROR_LOG_UNREADABLE");
 }

@@ -28,7 +28,7 @@ const CRASHES: &str = "if math.random(5) == 1 then os.execute('kill -9 ' .. ngx.
 const LONG_BAKE: [&str; 3] = ["--no-lint", "--bake", "10m"];
 
 #[track_caller]
-fn assert_rolled_back(output: &KctlOutput, expected_parts: &[&str]) {
+pub(super) fn assert_rolled_back(output: &KctlOutput, expected_parts: &[&str]) {
     let summary = output
         .stderr
         .lines()
@@ -173,7 +173,7 @@ fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
     until("the counters to be read", || {
         patch += 1;
         let stdout = install(cluster, &format!("1.0.{patch}"), "", &[]).ok();
-        (!stdout.contains("not measured")).then_some(())
+        (!stdout.contains("status codes not measured")).then_some(())
     });
     install(cluster, "2.0.0", &access_phase(FAILS), &[]).fails_with("ERRORS_ROSE");
 }

@@ -1,7 +1,7 @@
 //! Measures the time that a rehearsal adds to an upgrade on three idle nodes. Its unit is a *bare
 //! reload* of one of these nodes: SIGHUP, and the wait for the new workers.
 
-mod routes;
+pub(super) mod routes;
 mod trial;
 
 use std::path::PathBuf;

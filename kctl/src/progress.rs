@@ -7,7 +7,9 @@ mod lines;
 pub mod verdict;
 mod waits;
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
+use std::iter::once;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -17,11 +19,12 @@ use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::operation::{NodeResult, Phase};
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
+use kctl_shared::route_table::{self, RouteTable};
 
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_suggestions, note, render_table};
+use crate::output::{adapt_suggestions, note, prefix_lines, render_table, warn};
 use bars::Bars;
 use lines::Lines;
 pub use waits::{WaitThrottle, is_ordinary};
@@ -37,6 +40,25 @@ pub fn has_stopped(view: &OperationView) -> bool {
 /// The operation has ended, or is paused after the requested step.
 pub fn is_done(view: &OperationView) -> bool {
     view.has_ended() || has_stopped(view)
+}
+
+/// Prints the leader's warnings about a change, each once. With `--progress json`, programs read
+/// standard error, so each is a line of JSON.
+pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item = &'a String>) {
+    let mut shown = BTreeSet::new();
+    for warning in warnings
+        .into_iter()
+        .filter(|warning| shown.insert(*warning))
+    {
+        if matches!(style, ProgressStyle::Json) {
+            eprintln!(
+                "{}",
+                serde_json::json!({"warning": adapt_suggestions(warning)})
+            );
+        } else {
+            warn([warning]);
+        }
+    }
 }
 
 /// Follows the operation until `until` returns true, across changes of the leader.
@@ -258,19 +280,31 @@ fn describe_wait(wait: &WaitingOn) -> String {
     format!("waiting on {subject}{reason} {message}")
 }
 
-/// What clients get from the former release and from the new one, as a table. Empty until a node
-/// runs the new one.
+/// What clients get from the former release and from the new one: a table of the nodes, and one of
+/// the plugin's routes. Empty until a node runs the new release.
 pub fn render_traffic_table(view: &OperationView) -> String {
-    let mut header = vec!["RELEASE".to_owned()];
-    for title in COLUMNS {
-        // Status classes keep their usual spelling: 5xx.
-        header.push(title.to_uppercase().replace("XX", "xx"));
-    }
+    let releases = evidence::traffic_rows(view)
+        .into_iter()
+        .map(|row| (row.title, row.figures.into()));
+    let routes = RouteTable::new(view);
+    let route_rows = routes.rows.into_iter().map(|row| (row.title, row.figures));
+    render_figures("Release", &COLUMNS, releases)
+        + &render_figures(route_table::TITLE, routes.columns, route_rows)
+        + &prefix_lines("", &routes.notes)
+}
 
-    let mut table: Vec<Vec<String>> = vec![header];
-    for row in evidence::traffic_rows(view) {
-        table.push(std::iter::once(row.title).chain(row.figures).collect());
-    }
+/// Renders rows that each have a title and figures. Empty without rows.
+fn render_figures(
+    title: &str,
+    columns: &[&str],
+    rows: impl Iterator<Item = (String, Vec<String>)>,
+) -> String {
+    // Status classes keep their usual spelling: 5xx.
+    let header = once(&title)
+        .chain(columns)
+        .map(|title| title.to_uppercase().replace("XX", "xx"));
+    let mut table: Vec<Vec<String>> = vec![header.collect()];
+    table.extend(rows.map(|(title, figures)| once(title).chain(figures).collect()));
     if table.len() > 1 {
         render_table(&table)
     } else {

@@ -7,11 +7,14 @@
 //! - [`reach`]: on how many nodes a plugin runs now.
 //! - [`preview`]: what a removal would do.
 //! - [`operation_log`], [`evidence`]: what an operation did, and how it affected traffic.
+//! - [`route_table`]: both releases on the plugin's routes.
+//! - [`blind_spots`]: what kctl cannot see of requests.
 //! - [`rehearsal_text`]: how a new release differs from the former one.
 //! - [`suggestion`]: the commands inside hints and messages.
 //! - [`word`], [`plural`]: symbols for states; nouns and verbs that agree with a number.
 
 pub mod attention;
+pub mod blind_spots;
 pub mod evidence;
 mod older_releases;
 pub mod operation_log;
@@ -19,5 +22,6 @@ pub mod plural;
 pub mod preview;
 pub mod reach;
 pub mod rehearsal_text;
+pub mod route_table;
 pub mod suggestion;
 pub mod word;

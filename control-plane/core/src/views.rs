@@ -5,6 +5,7 @@
 //! directly. All builders are methods of [`ViewSources`], in one file for each topic.
 
 mod audit;
+mod blind_spots;
 mod data_planes;
 mod errors;
 mod failed_starts;

@@ -41,7 +41,8 @@ impl ConfigService for Api {
         let change = parse_change(&request)?;
         let group = parse_allowed_group(&request.group)?;
         let compared = self.compare_with_kong(group, change, None).await?;
-        Ok(Response::new(compared.view()))
+        let view = self.comparison_view(&compared, TrafficCheck::Enforce);
+        Ok(Response::new(view))
     }
 
     async fn apply(

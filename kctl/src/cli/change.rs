@@ -169,7 +169,7 @@ pub enum AcceptArg {
     Rejections,
     /// Requests take longer.
     Slower,
-    /// Requests that were denied now pass.
+    /// Requests that were denied (401, 403) now pass, in a rehearsal or on a route's live traffic.
     Open,
 }
 

@@ -7,6 +7,7 @@
 
 mod find;
 mod remedy;
+mod unseen;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use crate::proto::v1::{AttentionView, FoundPluginView, NodeView, StatusView};
 use crate::word_enum;
 
 pub use find::{find_member_problems, find_problems};
+pub use unseen::find_blind_spots;
 
 /// Stands between the message of a node's condition and the command that undoes its likely cause.
 /// Clients before 0.4.0 split the message here.
@@ -103,7 +105,9 @@ const CONSEQUENCES: &[(Code, Code)] = &[
 
 /// Lists the problems, worst first. Nodes that have the same problem share one entry.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
-    let items = find_problems(view);
+    let mut items = find_problems(view);
+    // `kctl doctor` does not count these as problems, because Kong itself works.
+    items.extend(view.nodes.iter().filter_map(unseen::find_unseen_statuses));
     let node_code_pairs = items
         .iter()
         .map(|item| (item.node.as_deref(), &item.code))

@@ -11,7 +11,9 @@ pub const COLUMNS: [&str; 7] = [
     "Nodes", "Requests", "4xx", "5xx", "Time", "Errors", "Crashes",
 ];
 /// Stands for a figure that is not measured.
-const UNKNOWN: &str = "?";
+pub(super) const UNKNOWN: &str = "?";
+/// Stands for a figure that does not exist without requests.
+pub(super) const NO_REQUESTS: &str = "-";
 
 /// One row of the table: the traffic of the old release, or of the new one.
 #[derive(Debug)]
@@ -49,7 +51,7 @@ fn build_row(title: String, traffic: &TrafficView) -> TrafficRow<'_> {
         traffic.nodes.to_string()
     };
     let latency = if traffic.requests == 0 {
-        "-".to_owned()
+        NO_REQUESTS.to_owned()
     } else {
         traffic.time_ms.map_or(UNKNOWN.to_owned(), format_latency)
     };
@@ -72,15 +74,21 @@ fn build_row(title: String, traffic: &TrafficView) -> TrafficRow<'_> {
 
 /// Formats `count` as a percentage of the responses whose status is known.
 fn format_share(count: u64, traffic: &TrafficView) -> String {
-    match (count, traffic.answers) {
-        (_, 0) if traffic.requests == 0 => "-".to_owned(),
-        (_, 0) => UNKNOWN.to_owned(),
-        (0, _) => "0 %".to_owned(),
-        (count, answers) => format!("{:.1} %", 100.0 * count as f64 / answers as f64),
+    match traffic.answers {
+        0 if traffic.requests == 0 => NO_REQUESTS.to_owned(),
+        0 => UNKNOWN.to_owned(),
+        answers => format_percentage(count, answers),
     }
 }
 
-/// Formats the latency of a request. It is rounded, because it is only an estimate.
+pub(super) fn format_percentage(count: u64, total: u64) -> String {
+    match count {
+        0 => "0 %".to_owned(),
+        _ => format!("{:.1} %", 100.0 * count as f64 / total as f64),
+    }
+}
+
+/// Formats the latency of a request. It is rounded, because it may be an estimate.
 pub fn format_latency(ms: u64) -> String {
     match ms {
         0..10 => "under 10 ms".to_owned(),

@@ -9,7 +9,7 @@ use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{FoundPlugin, PluginStatus, StepWord};
 
-use super::{ViewSources, maintenance};
+use super::{ViewSources, blind_spots, maintenance};
 use crate::desired::node_spec;
 use crate::rollout::clones;
 use crate::rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
@@ -114,6 +114,7 @@ impl ViewSources<'_> {
         view.old_workers = status.kong.old_workers;
         view.drained = status.drained;
         view.reloads = status.kong.reloads;
+        view.blind_spots = blind_spots::list_views(status);
 
         for condition in &status.conditions {
             view.conditions.push(condition.clone().into());

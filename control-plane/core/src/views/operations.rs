@@ -50,7 +50,7 @@ impl ViewSources<'_> {
         step_view: impl Fn(&Step) -> v1::StepView,
     ) -> v1::OperationView {
         let waiting = self.report.get(&operation.id);
-        let (old_traffic, new_traffic) = self.traffic(operation).unzip();
+        let traffic = self.traffic(operation).unwrap_or_default();
         v1::OperationView {
             id: operation.id.to_string(),
             kind: if operation.policy.rehearsal_only {
@@ -94,8 +94,9 @@ impl ViewSources<'_> {
                 .map(ToString::to_string)
                 .collect(),
             checked: summary::latest(operation).into(),
-            old_traffic,
-            new_traffic,
+            old_traffic: traffic.old,
+            new_traffic: traffic.new,
+            routes: traffic.routes,
             rehearsal: self.rehearsal(operation),
         }
     }

@@ -4,11 +4,15 @@
 //! the traffic of the other nodes during the same time. If no other node is left, it is the changed
 //! nodes' own traffic from before.
 
+mod routes;
+
 use kctl_shared::proto::v1;
+use kctl_shared::routes::{RouteCounts, Series};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History};
 
 use super::ViewSources;
+use crate::rollout::route_watches::operation_key;
 use crate::rollout::traffic::node_traffic::NodeTraffic;
 use crate::rollout::traffic::release::ReleaseTraffic;
 use crate::rollout::traffic::verdict;
@@ -17,11 +21,21 @@ use crate::state::operation::{Operation, OperationKind, Phase};
 /// How many steps a chart has.
 const CHART_STEPS: u64 = 10;
 const CHART_STEP_MS: u64 = 3_000;
-/// Latency is only an estimate, so it is rounded down to a multiple of this.
+/// Latency may be an estimate, so it is rounded down to a multiple of this.
 const LATENCY_RESOLUTION_MS: u64 = 10;
+
+/// The fields of an operation's view that compare the two releases.
+#[derive(Default)]
+pub(super) struct Comparison {
+    pub old: Option<v1::TrafficView>,
+    pub new: Option<v1::TrafficView>,
+    pub routes: Option<v1::RoutesView>,
+}
 
 /// The traffic of one node from some time on.
 struct Sample<'a> {
+    traffic: NodeTraffic<'a>,
+    /// Ends where the sample does.
     history: History<'a>,
     from: Timestamp,
 }
@@ -31,10 +45,32 @@ impl Sample<'_> {
         self.history.since(self.from)
     }
 
+    /// Sums the spans of one of the node's series that began in this sample's time. Agents end a
+    /// span at their own reload, so none mixes the two releases.
+    fn sum(&self, series: &Series) -> RouteCounts {
+        let from = self.traffic.node_time(self.from);
+        let (spans, _) = series.split_at(self.traffic.node_time(self.history.until));
+        spans
+            .iter()
+            .filter(|span| span.first > from)
+            .map(|span| span.counts)
+            .sum()
+    }
+
+    /// The mean time in the access log, or else an estimate.
+    fn latency_ms(&self) -> Option<f64> {
+        let routes = self.traffic.report.routes.as_ref();
+        match routes.and_then(|routes| self.sum(&routes.all).mean_time_ms()) {
+            Some(measured_ms) => Some(measured_ms as f64),
+            None => verdict::estimate_latency_ms(self.history, self.from),
+        }
+    }
+
     /// The same node's traffic before the change. It ends where this sample begins.
     fn baseline(&self) -> Self {
         let length_ms = verdict::measure_baseline(self.history, self.from).ms;
         Self {
+            traffic: self.traffic,
             history: self.history.up_to(self.from),
             from: self.from.minus_ms(length_ms),
         }
@@ -44,10 +80,7 @@ impl Sample<'_> {
 impl ViewSources<'_> {
     /// The old side and the new one, from the first reload of an install or upgrade until it ends
     /// or rolls back.
-    pub(super) fn traffic(
-        &self,
-        operation: &Operation,
-    ) -> Option<(v1::TrafficView, v1::TrafficView)> {
+    pub(super) fn traffic(&self, operation: &Operation) -> Option<Comparison> {
         if operation.kind == OperationKind::Remove
             || !matches!(operation.phase, Phase::Progressing | Phase::Paused)
         {
@@ -59,6 +92,7 @@ impl ViewSources<'_> {
             .iter()
             .filter(|(node, _)| !operation.has_departed(node))
             .map(|(_, node)| Sample {
+                traffic: node.traffic,
                 history: node.traffic.history,
                 from: node.loaded_at,
             })
@@ -66,27 +100,33 @@ impl ViewSources<'_> {
         let first_reload = new_samples.iter().map(|sample| sample.from).min()?;
 
         // *Staying* nodes are neither being decommissioned, nor ephemeral and silent.
-        let old_samples: Vec<_> = self
+        let mut old_samples: Vec<_> = self
             .state
             .staying_nodes_of(&operation.group)
             .filter(|(node, _)| !changed_nodes.contains_key(node))
             .filter_map(|(node, _)| NodeTraffic::of(self.fleet, node))
             .map(|traffic| Sample {
+                traffic,
                 history: traffic.history,
                 from: first_reload,
             })
             .collect();
         let old_side = if old_samples.is_empty() {
-            let baselines: Vec<_> = new_samples.iter().map(Sample::baseline).collect();
+            old_samples = new_samples.iter().map(Sample::baseline).collect();
             v1::TrafficView {
                 // Zero nodes tells the display that this side is the time before the change.
                 nodes: 0,
-                ..build_side(&baselines, self.now)
+                ..build_side(&old_samples, self.now)
             }
         } else {
             build_side(&old_samples, self.now)
         };
-        Some((old_side, build_side(&new_samples, self.now)))
+        let routes = routes::compare(&operation_key(operation), &old_samples, &new_samples);
+        Some(Comparison {
+            old: Some(old_side),
+            new: Some(build_side(&new_samples, self.now)),
+            routes: Some(routes),
+        })
     }
 }
 
@@ -110,7 +150,7 @@ fn mean_latency_ms(samples: &[Sample<'_>]) -> Option<u64> {
     let mut total_ms = 0.0;
     let mut total_requests = 0.0;
     for sample in samples {
-        if let Some(latency_ms) = verdict::estimate_latency_ms(sample.history, sample.from) {
+        if let Some(latency_ms) = sample.latency_ms() {
             let requests = sample.counts().requests.max(1) as f64;
             total_ms += latency_ms * requests;
             total_requests += requests;

@@ -33,6 +33,7 @@ impl ViewSources<'_> {
         }
         warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
         warnings.extend(self.warn_of_unrestored_configs(operation));
+        warnings.extend(self.warn_of_blind_nodes(operation, &nodes));
         warnings
     }
 

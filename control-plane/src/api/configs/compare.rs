@@ -26,6 +26,7 @@ use crate::admission;
 use crate::api::Api;
 use crate::state::access::Role;
 use crate::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use crate::state::operation::TrafficCheck;
 
 /// The result of comparing a request with Kong.
 pub(super) struct ComparedRequest {
@@ -60,7 +61,7 @@ impl ComparedRequest {
         hex::encode(Sha256::digest(body.unwrap_or_default()))
     }
 
-    pub fn view(&self) -> v1::ConfigComparison {
+    fn view(&self) -> v1::ConfigComparison {
         let Comparison {
             changes,
             problems,
@@ -76,11 +77,28 @@ impl ComparedRequest {
             } else {
                 self.masked_fingerprint()
             },
+            traffic_warnings: Vec::new(),
         }
     }
 }
 
 impl Api {
+    /// The view of a comparison, with what a `check` of its changes on traffic would not see.
+    pub(super) fn comparison_view(
+        &self,
+        compared: &ComparedRequest,
+        check: TrafficCheck,
+    ) -> v1::ConfigComparison {
+        let mut view = compared.view();
+        if check != TrafficCheck::Off && !view.changes.is_empty() && view.problems.is_empty() {
+            let warning = self
+                .publisher
+                .view(|sources| sources.warn_of_blind_group(&compared.group));
+            view.traffic_warnings.extend(warning);
+        }
+        view
+    }
+
     /// Has an agent compare the request, applied to the newest revision, with Kong. With `list`,
     /// the agent also lists the configurations.
     pub(super) async fn compare_with_kong(

@@ -2,11 +2,12 @@
 //!
 //! Each *side* is one row of the table: its figures, and a small chart with one column for each
 //! time step. The charts show requests per node on one scale, so that sides of different size
-//! compare.
+//! compare. A second table has the plugin's routes.
 
 use askama::Template;
 use kctl_shared::evidence::{self, COLUMNS, TrafficRow};
 use kctl_shared::proto::v1::OperationView;
+use kctl_shared::route_table::{self, RouteTable};
 
 /// The height of a chart, and the width of each of its steps.
 const HEIGHT: u64 = 24;
@@ -16,6 +17,7 @@ const COLUMN_WIDTH: usize = 10;
 #[template(path = "evidence.html")]
 pub(super) struct Evidence<'a> {
     sides: Vec<(TrafficRow<'a>, Vec<Column>)>,
+    routes: RouteTable,
 }
 
 /// The requests per node in one time step.
@@ -38,6 +40,7 @@ impl<'a> Evidence<'a> {
         });
         Self {
             sides: sides.collect(),
+            routes: RouteTable::new(operation),
         }
     }
 }

@@ -10,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
 use kctl_source::Request;
 
-use super::change::{compare, confirm, confirm_and_apply};
+use super::change::{compare, compare_for_change, confirm, confirm_and_apply};
 use super::files::Files;
 use super::plan;
 use super::plugins::{self, Install};
@@ -19,6 +19,7 @@ use crate::cli::{ApplyArgs, FilesArgs, FlowArgs, InstallArgs};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::install;
 use crate::fail::Outcome;
+use crate::progress::show_warnings;
 
 pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     print_error_for_scripts(ctx, apply_files(ctx, args).await)
@@ -51,13 +52,14 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
         // Show the installs together with the changes that can be compared already, and ask.
         let (comparable_files, deferred_count) =
             defer_configs_of_installs(ctx, &files, &installs).await?;
-        let comparison = compare(ctx, &comparable_files.request).await?;
+        let comparison = compare_for_change(ctx, &comparable_files.request, args.watch).await?;
         let report = DiffOutput {
             installs,
             after_installs: deferred_count,
             ..DiffOutput::new(comparison, Some(&comparable_files))
         };
         if args.flow.dry_run || !report.problems.is_empty() {
+            show_warnings(args.flow.progress, &report.warnings);
             return report.print(ctx);
         }
         confirm(&report, &args.flow)?;

@@ -13,6 +13,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::Outcome;
+use crate::progress::show_warnings;
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.
@@ -28,7 +29,7 @@ pub async fn confirm_and_apply(
     fingerprint: Option<String>,
 ) -> Outcome {
     let request_id = choose_request_id(&flow.request_id)?;
-    let comparison = compare(ctx, &request).await?;
+    let comparison = compare_for_change(ctx, &request, watch).await?;
     let has_plan = fingerprint.is_some();
     if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
         return Err(Fault::new(
@@ -48,6 +49,7 @@ pub async fn confirm_and_apply(
         String::new()
     };
     let report = DiffOutput::new(comparison, files);
+    show_warnings(flow.progress, &report.warnings);
     if flow.dry_run || !report.problems.is_empty() {
         return report.print(ctx);
     }
@@ -78,6 +80,19 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     confirmation::ensure_terminal("changing plugin configurations")?;
     eprint!("{}", report.render());
     confirmation::require_typed_word("yes", "yes")
+}
+
+/// Like [`compare`], but without warnings about a check that is turned off.
+pub async fn compare_for_change(
+    ctx: &CommandContext,
+    request: &ConfigsRequest,
+    watch: WatchArgs,
+) -> Result<ConfigComparison, Fault> {
+    let mut comparison = compare(ctx, request).await?;
+    if watch.no_traffic_check {
+        comparison.traffic_warnings.clear();
+    }
+    Ok(comparison)
 }
 
 pub async fn compare(

@@ -28,6 +28,8 @@ pub struct DiffOutput {
     pub after_installs: usize,
     pub changes: Vec<ConfigChange>,
     pub problems: Vec<ProblemOutput>,
+    /// What the check on traffic will not see of the changes.
+    pub warnings: Vec<String>,
     pub unchanged: u32,
     /// Identifies the compared state of Kong; empty when nothing was compared.
     pub fingerprint: String,
@@ -101,6 +103,11 @@ impl DiffOutput {
         Self {
             problems,
             changes: comparison.changes,
+            warnings: comparison
+                .traffic_warnings
+                .iter()
+                .map(|warning| adapt_suggestions(warning))
+                .collect(),
             unchanged: comparison.unchanged,
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),

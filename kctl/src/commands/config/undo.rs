@@ -9,6 +9,7 @@ use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::fail::Outcome;
+use crate::progress::show_warnings;
 
 pub async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
@@ -20,6 +21,7 @@ pub async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     };
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
+    show_warnings(args.flow.progress, &report.warnings);
     wait_and_print(
         ctx,
         &args.group.group,

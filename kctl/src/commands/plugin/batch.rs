@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use kctl_shared::operation::Phase;
 use kctl_shared::preview;
-use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
+use kctl_shared::proto::v1::{BatchAccepted, OperationView};
 use serde_json::json;
 
 use super::{change, summary};
@@ -15,7 +15,7 @@ use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::Outcome;
-use crate::output::{prefix_lines, warn};
+use crate::output::prefix_lines;
 use crate::progress::{self, verdict};
 
 /// Ends a command for `plugins`, which have the order of `accepted`: prints the plan of a dry run,
@@ -30,7 +30,8 @@ pub async fn finish(
     plugins: &[String],
     describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
-    warn(accepted.operations.iter().flat_map(|part| &part.warnings));
+    let warnings = accepted.operations.iter().flat_map(|part| &part.warnings);
+    progress::show_warnings(flow.progress, warnings);
     if flow.dry_run {
         return print_plan(ctx, &accepted, plugins, describe_success);
     }
@@ -106,7 +107,11 @@ fn print_plan(
     plugins: &[String],
     describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
-    let operations: Vec<_> = accepted.operations.iter().map(plan_to_json).collect();
+    let operations: Vec<_> = accepted
+        .operations
+        .iter()
+        .map(change::plan_to_json)
+        .collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
     ctx.printer
         .print_value(&output, &resource_names(plugins), || {
@@ -124,15 +129,4 @@ fn print_plan(
             }
             text
         })
-}
-
-/// Serializes a planned operation, with the preview of a removal as one more field.
-fn plan_to_json(part: &OperationAccepted) -> serde_json::Value {
-    let mut operation = serde_json::to_value(&part.operation).unwrap_or_default();
-    if let Some(preview) = &part.preview
-        && let Some(fields) = operation.as_object_mut()
-    {
-        fields.insert("preview".into(), json!(preview));
-    }
-    operation
 }

@@ -19,7 +19,7 @@ use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, TargetArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
-use crate::output::{note, warn};
+use crate::output::{adapt_suggestions, note};
 use crate::progress::{self, verdict};
 use crate::query::all_nodes;
 
@@ -137,8 +137,8 @@ pub async fn finish(
     name: &str,
     describe_success: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
-    warn(&accepted.warnings);
-    let Some(view) = accepted.operation else {
+    progress::show_warnings(flow.progress, &accepted.warnings);
+    let Some(view) = &accepted.operation else {
         return ctx
             .printer
             .print_value(&serde_json::json!({"started": false}), name, || {
@@ -146,8 +146,8 @@ pub async fn finish(
             });
     };
     if flow.dry_run {
-        return ctx.printer.print_value(&view, name, || {
-            operation::describe(&ctx.printer, &view) + &indent_note(&accepted.note)
+        return ctx.printer.print_value(&plan_to_json(&accepted), name, || {
+            operation::describe(&ctx.printer, view) + &indent_note(&accepted.note)
         });
     }
     if flow.detach {
@@ -178,6 +178,19 @@ pub async fn finish(
     ctx.printer
         .print_value(&view, name, || describe_success(Some(&view)))?;
     verdict::ensure_succeeded(&ctx.client, &view)
+}
+
+/// Serializes a planned operation, with its warnings and the preview of a removal as more fields.
+pub fn plan_to_json(plan: &OperationAccepted) -> serde_json::Value {
+    let mut operation = serde_json::to_value(&plan.operation).unwrap_or_default();
+    if let Some(fields) = operation.as_object_mut() {
+        let warnings = plan.warnings.iter().map(|text| adapt_suggestions(text));
+        fields.insert("warnings".into(), warnings.collect());
+        if let Some(preview) = &plan.preview {
+            fields.insert("preview".into(), serde_json::json!(preview));
+        }
+    }
+    operation
 }
 
 /// Follows a rollback that the user wants. The command succeeds if everything is as before the

@@ -8,11 +8,13 @@ use std::io::{self, Write as _};
 
 use kctl_shared::level::Level;
 use kctl_shared::preview;
-use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
+use kctl_shared::proto::v1::{
+    OperationAccepted, OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest,
+};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::batch;
-use super::change::{build_policy, choose_request_id, finish, parse_target};
+use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};
 use super::summary::{self, describe_duration};
 use crate::cli::{RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
@@ -20,7 +22,7 @@ use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::confirmation;
 use crate::fail::Outcome;
-use crate::output::warn;
+use crate::progress::show_warnings;
 
 /// Removes the plugins up to and including `step`.
 pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
@@ -100,8 +102,8 @@ async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRe
     if args.flow.dry_run
         && let Some(preview) = &accepted.preview
     {
-        warn(&accepted.warnings);
-        return print_dry_run(ctx, preview, accepted.operation.as_ref());
+        show_warnings(args.flow.progress, &accepted.warnings);
+        return print_dry_run(ctx, preview, &accepted);
     }
     let name = &request.plugin;
     let note = accepted.note.clone();
@@ -148,9 +150,11 @@ fn describe_removal(
 fn print_dry_run(
     ctx: &CommandContext,
     preview: &RemovePreview,
-    operation: Option<&OperationView>,
+    plan: &OperationAccepted,
 ) -> Outcome {
-    let mut output = serde_json::to_value(operation).unwrap_or_default();
+    let operation = plan.operation.as_ref();
+    let mut output = plan_to_json(plan);
+    // The preview stands even if there is nothing to do.
     output["preview"] = serde_json::to_value(preview).unwrap_or_default();
     ctx.printer
         .print_value(&output, &format!("plugin/{}", preview.plugin), || {

@@ -1,0 +1,141 @@
+//! Shows what agents cannot see of requests: in the view of a node, and as one warning before a
+//! change whose check on traffic it weakens.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::attention::join_names;
+use kctl_shared::blind_spots::{self, Unseen};
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::proto::v1;
+use kctl_shared::spec::NodeStatus;
+use kctl_shared::traffic::TrafficReport;
+
+use super::ViewSources;
+use crate::rollout::traffic::node_traffic::NodeTraffic;
+use crate::state::operation::{Operation, OperationKind, TrafficCheck};
+
+/// The nodes with the gravest blind spot among those that a change affects. `kctl doctor` lists all.
+#[derive(Default)]
+struct Blindness<'a> {
+    /// Those of the first of these nodes.
+    causes: BTreeMap<Unseen, &'a str>,
+    /// Empty if it is all of them.
+    nodes: Vec<&'a str>,
+}
+
+impl Blindness<'_> {
+    fn describe(self) -> Option<String> {
+        if self.causes.is_empty() {
+            return None;
+        }
+        let place = if self.nodes.is_empty() {
+            String::new()
+        } else {
+            format!("{}: ", join_names(&self.nodes))
+        };
+        let unseen = blind_spots::describe(self.causes);
+        Some(format!("{place}{unseen}; to change that: kctl doctor"))
+    }
+}
+
+pub(super) fn list_views(status: &NodeStatus) -> Vec<v1::BlindSpotView> {
+    status
+        .traffic
+        .iter()
+        .flat_map(|report| blind_spots::list(&report.blind_spots))
+        .map(|(unseen, cause)| v1::BlindSpotView {
+            unseen: unseen.into(),
+            cause: cause.to_owned(),
+        })
+        .collect()
+}
+
+impl<'a> ViewSources<'a> {
+    /// The warning for a change of the group's plugin configurations.
+    pub fn warn_of_blind_group(&self, group: &GroupName) -> Option<String> {
+        self.find_blindness(self.list_serving_nodes(group))
+            .describe()
+    }
+
+    /// The warning for an operation that has yet to change `nodes`.
+    pub(super) fn warn_of_blind_nodes(
+        &self,
+        operation: &Operation,
+        nodes: &'a BTreeSet<NodeId>,
+    ) -> Option<String> {
+        let policy = &operation.policy;
+        let is_checked = policy.traffic != TrafficCheck::Off && !policy.rehearsal_only;
+        if !is_checked || nodes.is_empty() || self.installs_unused_plugin(operation) {
+            return None;
+        }
+        // A removal deletes configurations, and sends no probes.
+        if operation.kind == OperationKind::Remove {
+            return self.warn_of_blind_group(&operation.group);
+        }
+
+        let blindness = self.find_blindness(nodes);
+        let needs_probe =
+            blindness.causes.contains_key(&Unseen::Statuses) && policy.probes.is_empty();
+        let mut warning = blindness.describe()?;
+        if needs_probe {
+            warning += "; until then, check releases with --probe";
+        }
+        Some(warning)
+    }
+
+    fn installs_unused_plugin(&self, operation: &Operation) -> bool {
+        let is_first_install = operation.kind == OperationKind::Install
+            && operation.undo_to.is_none()
+            && !operation.adopt;
+        is_first_install
+            && self
+                .list_serving_nodes(&operation.group)
+                .into_iter()
+                .filter_map(|node| self.fleet.status(node))
+                .all(|status| !status.kong.in_use.contains(operation.plugin.as_str()))
+    }
+
+    /// Includes the group's nodes that have measured nothing, as a blind node may not have.
+    fn list_serving_nodes(&self, group: &GroupName) -> BTreeSet<&'a NodeId> {
+        let measuring = NodeTraffic::of_serving_nodes(self.state, self.fleet, group);
+        let own = self
+            .state
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.group == *group);
+        own.map(|(id, _)| id)
+            .chain(measuring.iter().map(|traffic| traffic.node))
+            .collect()
+    }
+
+    fn find_blindness(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Blindness<'a> {
+        let reports: Vec<(&NodeId, &TrafficReport)> = nodes
+            .into_iter()
+            .filter_map(|node| Some((node, self.fleet.status(node)?.traffic.as_ref()?)))
+            .collect();
+        let has_traffic = reports.iter().any(|(_, report)| report.busy);
+        let matters = |unseen| has_traffic || matches!(unseen, Unseen::Statuses | Unseen::Paths);
+
+        let spots_by_node = reports
+            .iter()
+            .map(|(node, report)| (*node, blind_spots::list(&report.blind_spots)));
+        let mut by_gravest = BTreeMap::<Unseen, Blindness<'_>>::new();
+        for (node, spots) in spots_by_node {
+            if let Some(&(gravest, _)) = spots.first()
+                && matters(gravest)
+            {
+                let blindness = by_gravest.entry(gravest).or_insert_with(|| Blindness {
+                    causes: spots.into_iter().collect(),
+                    nodes: Vec::new(),
+                });
+                blindness.nodes.push(node.as_str());
+            }
+        }
+
+        let mut blindness = by_gravest.into_values().next().unwrap_or_default();
+        if blindness.nodes.len() == reports.len() {
+            blindness.nodes.clear();
+        }
+        blindness
+    }
+}

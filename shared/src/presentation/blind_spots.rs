@@ -1,0 +1,58 @@
+//! Words what kctl cannot see of requests, for plans, `kctl status` and `kctl doctor`.
+
+use crate::codes::Code;
+use crate::traffic::BlindSpots;
+use crate::word_enum;
+
+word_enum! {
+    /// The fields of [`BlindSpots`], gravest first.
+    #[derive(PartialOrd, Ord)]
+    pub enum Unseen {
+        Statuses = "statuses",
+        Paths = "paths",
+        Hosts = "hosts",
+        Times = "times",
+    }
+}
+
+impl Unseen {
+    pub fn code(self) -> Code {
+        match self {
+            Self::Statuses => Code::STATUSES_UNSEEN,
+            Self::Paths | Self::Hosts | Self::Times => Code::ACCESS_LOG_INCOMPLETE,
+        }
+    }
+
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Statuses => "status codes",
+            Self::Paths => "routes",
+            Self::Hosts => "hosts",
+            Self::Times => "times by route",
+        }
+    }
+}
+
+/// Lists the blind spots of a node with their causes, gravest first. Without statuses or paths, the
+/// lesser ones make no difference and are left out.
+pub fn list(spots: &BlindSpots) -> Vec<(Unseen, &str)> {
+    if let Some(cause) = &spots.statuses {
+        return vec![(Unseen::Statuses, cause)];
+    }
+    if let Some(cause) = &spots.paths {
+        return vec![(Unseen::Paths, cause)];
+    }
+    [(Unseen::Hosts, &spots.hosts), (Unseen::Times, &spots.times)]
+        .into_iter()
+        .filter_map(|(unseen, cause)| Some((unseen, cause.as_deref()?)))
+        .collect()
+}
+
+/// Such as "kctl does not see hosts (the access log has no $host)".
+pub fn describe(spots: impl IntoIterator<Item = (Unseen, impl AsRef<str>)>) -> String {
+    let parts: Vec<_> = spots
+        .into_iter()
+        .map(|(unseen, cause)| format!("{} ({})", unseen.noun(), cause.as_ref()))
+        .collect();
+    format!("kctl does not see {}", parts.join(" or "))
+}

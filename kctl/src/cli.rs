@@ -180,7 +180,8 @@ pub enum Command {
     Audit(AuditArgs),
     /// Find problems of the cluster, of a node or of the Kong on this machine.
     ///
-    /// Root causes come first. Exit code 0: no problems; 2: warnings only; 1: errors.
+    /// Root causes come first. Exit code 0: no problems; 2: warnings only; 1: errors. Notes on
+    /// what the access log lacks do not count; with --local, they have the settings to change.
     Doctor(DoctorArgs),
     /// Explain an error code: what it means, its cause and what to do.
     Explain {

@@ -14,6 +14,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::Crash;
 use kctl_node_agent::gateway::admin_api::{Readiness, Root};
 use kctl_node_agent::gateway::conf::effective;
+use kctl_node_agent::gateway::logs::access_log::{ChosenLog, NoLog};
 use kctl_node_agent::gateway::logs::uncaught::UncaughtError;
 use kctl_node_agent::gateway::process::plugin_servers::Outage;
 use kctl_shared::codes::Code;
@@ -55,6 +56,8 @@ pub struct Facts {
     pub processes: Processes,
     pub api: Api,
     pub log: LogMessages,
+    /// `None` unless Kong runs and has `nginx_*` settings.
+    pub access_log: Option<AccessLog>,
     /// By plugin.
     pub lua_errors: BTreeMap<String, RecentLuaErrors>,
     /// Workers that ended abnormally in the last minute.
@@ -78,6 +81,16 @@ pub struct Facts {
     pub disk_full: Option<String>,
     /// Why Kong's user cannot write the prefix.
     pub prefix_not_writable: Option<String>,
+}
+
+/// The access log that an agent would read.
+#[derive(Clone, Debug)]
+pub struct AccessLog {
+    pub chosen: Result<ChosenLog, NoLog>,
+    /// The prepared settings that define the proxy's logs.
+    pub settings: BTreeMap<&'static str, String>,
+    /// Kong runs under `kctl node-agent run`, so the agent can read its standard output.
+    pub is_supervised: bool,
 }
 
 /// kong.conf as written.

@@ -8,6 +8,7 @@
 //! marked as such.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod access_log;
 mod location;
 mod lua_errors;
 mod misplaced;
@@ -153,6 +154,9 @@ fn read_logs(
     {
         facts.lua_errors = lua_errors::read(&logs, env, tree);
         facts.crashes = lua_errors::read_crashes(&logs, tree.master.pid);
+        if facts.dialect.can_inject_directives() {
+            facts.access_log = Some(access_log::gather(location, &facts.prefix, env));
+        }
     }
 }
 

@@ -16,6 +16,7 @@ pub mod facts;
 pub mod gather;
 mod lines;
 mod log;
+mod notes;
 mod origin;
 mod passed;
 pub mod repair;
@@ -30,6 +31,7 @@ use serde::Serialize;
 
 use facts::ConfSource;
 pub use facts::Facts;
+pub use notes::{Note, check_access_log};
 pub use passed::list_passed_checks;
 
 /// Part of Lua's own error for a module that it finds but cannot read, such as a folder.

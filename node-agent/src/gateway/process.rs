@@ -13,7 +13,7 @@ pub mod plugin_servers;
 pub(crate) mod stale_sockets;
 pub mod start_command;
 pub mod start_environment;
-pub(crate) mod supervised;
+pub mod supervised;
 pub mod unit;
 pub mod working_directory;
 

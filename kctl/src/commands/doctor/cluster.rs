@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_doctor::Finding;
+use kctl_doctor::{Finding, Note};
 use kctl_shared::attention::{self, AttentionItem};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -23,6 +23,8 @@ struct Report {
     /// `ok`, `warnings` or `errors`.
     status: &'static str,
     findings: Vec<Finding>,
+    /// They change neither `status` nor the exit code.
+    notes: Vec<Note>,
     /// What was checked and is fine.
     passed: Vec<String>,
 }
@@ -35,6 +37,7 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
             Report {
                 status: overall_status(&findings),
                 findings,
+                notes: Vec::new(),
                 passed: Vec::new(),
             }
         }
@@ -44,6 +47,7 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
     let text = || {
         show::render_findings(&merge_across_nodes(&report.findings))
             + &prefix_lines("✔ ", &report.passed)
+            + &show::render_notes(&report.notes)
     };
     ctx.printer.print_value(&report, report.status, text)?;
 
@@ -77,6 +81,7 @@ fn check_cluster(view: &StatusView, selected_nodes: &[String]) -> Result<Report,
         nodes.retain(|node| selected_nodes.contains(&node.id));
     }
 
+    let notes = list_notes(&nodes);
     let nodes_with_findings: BTreeSet<_> = findings.iter().flat_map(|f| &f.node).collect();
     let passed = nodes
         .into_iter()
@@ -86,8 +91,32 @@ fn check_cluster(view: &StatusView, selected_nodes: &[String]) -> Result<Report,
     Ok(Report {
         status: overall_status(&findings),
         findings,
+        notes,
         passed,
     })
+}
+
+/// What agents cannot see of requests. Nodes with the same causes share a note.
+fn list_notes(nodes: &[&NodeView]) -> Vec<Note> {
+    let mut notes: Vec<Note> = Vec::new();
+    for item in nodes
+        .iter()
+        .copied()
+        .filter_map(attention::find_blind_spots)
+    {
+        match notes.iter_mut().find(|note| note.message == item.message) {
+            Some(note) => note.nodes.extend(item.node),
+            None => notes.push(Note {
+                code: item.code,
+                nodes: Vec::from_iter(item.node),
+                message: item.message,
+                details: item.details,
+                fix: item.remedy.text,
+                settings: Vec::new(),
+            }),
+        }
+    }
+    notes
 }
 
 /// Findings without a leader. Every member reports the membership, even without a quorum.

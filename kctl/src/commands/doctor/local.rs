@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kctl_doctor::gather::{KongLocation, gather};
 use kctl_doctor::repair::repair;
-use kctl_doctor::{Facts, Finding, Repair, diagnose, list_passed_checks};
+use kctl_doctor::{Facts, Finding, Note, Repair, check_access_log, diagnose, list_passed_checks};
 use kctl_node_agent::gateway::Credentials;
 use kctl_shared::codes::Code;
 use serde::Serialize;
@@ -37,6 +37,8 @@ struct Report {
     conf: PathBuf,
     prefix: PathBuf,
     findings: Vec<Finding>,
+    /// They change neither `status` nor the exit code.
+    notes: Vec<Note>,
     /// What was checked and is fine.
     passed: Vec<String>,
     /// Codes of the problems that `--fix` solved.
@@ -85,6 +87,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         status: overall_status(&findings),
         conf: location.conf.clone(),
         prefix: facts.prefix.clone(),
+        notes: Vec::from_iter(check_access_log(&facts)),
         passed: list_passed_checks(&facts, &findings),
         fixed,
         not_fixed: repairs.failure,
@@ -203,6 +206,7 @@ fn print_progress(what: &str) {
 fn render_report(report: &Report) -> String {
     let mut out = show::render_findings(&report.findings);
     out += &prefix_lines("✔ ", &report.passed);
+    out += &show::render_notes(&report.notes);
     out += &prefix_lines("✔ fixed ", &report.fixed);
     out += &prefix_lines("× not fixed: ", &report.not_fixed);
     out

@@ -1,6 +1,7 @@
 //! Formats the findings of `kctl doctor` as text: each with its code, its details and its fix.
 
-use kctl_doctor::{Finding, Repair, Severity};
+use kctl_doctor::{Finding, Note, Repair, Severity};
+use kctl_shared::attention::join_names;
 
 use crate::output::prefix_lines;
 
@@ -9,6 +10,25 @@ const CODE_COLUMN: usize = 72;
 
 pub fn render_findings(findings: &[Finding]) -> String {
     findings.iter().map(render_finding).collect()
+}
+
+pub fn render_notes(notes: &[Note]) -> String {
+    notes.iter().map(render_note).collect()
+}
+
+fn render_note(note: &Note) -> String {
+    let headline = if note.nodes.is_empty() {
+        note.message.clone()
+    } else {
+        format!("{}: {}", join_names(&note.nodes), note.message)
+    };
+    format!(
+        "– {headline:<CODE_COLUMN$}  {}\n    fix: {}\n{}{}",
+        note.code,
+        note.fix,
+        prefix_lines("      ", &note.settings),
+        prefix_lines("    ", &note.details)
+    )
 }
 
 fn render_finding(finding: &Finding) -> String {

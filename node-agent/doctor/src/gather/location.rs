@@ -54,7 +54,7 @@ pub struct Surroundings {
 
 impl Surroundings {
     /// Whether `kctl node-agent run` has started Kong. Only that command copies Kong's output.
-    fn is_supervised(&self) -> bool {
+    pub(super) fn is_supervised(&self) -> bool {
         self.stderr_copy.is_some()
     }
 }

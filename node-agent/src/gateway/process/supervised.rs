@@ -80,7 +80,7 @@ pub fn readable_log_path(log: PathBuf) -> PathBuf {
 }
 
 /// Follows links from `path` until it is the name of a standard stream.
-fn find_stream(mut path: PathBuf) -> Option<Stream> {
+pub fn find_stream(mut path: PathBuf) -> Option<Stream> {
     for _ in 0..MAX_LINKS {
         if let Some(stream) = Stream::ALL
             .into_iter()

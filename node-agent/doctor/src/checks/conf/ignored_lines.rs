@@ -6,7 +6,7 @@
 use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, intended_names};
 use kctl_shared::codes::Code;
 
-use crate::facts::Conf;
+use crate::facts::{Conf, ConfSource};
 use crate::{Facts, Finding, LineEdit, Repair};
 
 /// Finds settings without a `=`, or with a key in another spelling.
@@ -42,6 +42,10 @@ pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 
 /// Finds keys that are set on several lines. Kong uses only the last one.
 pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+    // No person wrote this text: it has a further line for each variable.
+    if facts.conf_source == ConfSource::Environment {
+        return Vec::new();
+    }
     let duplicate = conf.text.iter().flat_map(|text| text.duplicate_keys());
     duplicate
         .filter_map(|duplicate| report_duplicate_key(facts, conf, &duplicate))

@@ -1,0 +1,35 @@
+//! Finds the access log that the agent of a running Kong would read.
+
+use std::path::Path;
+
+use kctl_node_agent::gateway::conf::kong_env::KongEnv;
+use kctl_node_agent::gateway::logs::access_log::{self, NoLog};
+use kctl_node_agent::gateway::process::supervised;
+
+use super::KongLocation;
+use crate::facts::AccessLog;
+use crate::notes::cure;
+
+pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLog {
+    let is_supervised = location.surroundings.is_supervised();
+    let mut chosen = access_log::choose(prefix, env);
+    // Unlike this process, a supervised agent can also read Kong's standard streams.
+    if is_supervised && !matches!(chosen, Err(NoLog::NoProxy)) {
+        let is_readable = |name: &str| {
+            let path = prefix.join(name);
+            path.is_file() || supervised::find_stream(path).is_some()
+        };
+        chosen = access_log::choose_readable(prefix, |key| env.get(key), is_readable);
+    }
+    // A log that may only count requests needs the same cure as none.
+    let chosen = chosen.and_then(|log| log.format_problem.clone().map_or(Ok(log), Err));
+
+    let settings = cure::KEYS
+        .into_iter()
+        .filter_map(|key| Some((key, env.get(key)?.to_owned())));
+    AccessLog {
+        chosen,
+        settings: settings.collect(),
+        is_supervised,
+    }
+}

@@ -1,0 +1,152 @@
+//! Chooses the settings that give the agent a complete access log.
+//!
+//! Other programs may parse the owner's log, so the usual cure is a second one. Kong writes the
+//! value of an `nginx_*` setting into nginx's configuration verbatim. So a key that is taken gets a
+//! second directive after a `;`. Kong's templates have `nginx_http_*` before the proxy's server, so
+//! the format is defined before its use.
+
+use std::collections::BTreeMap;
+
+use kctl_node_agent::gateway::logs::access_log::ChosenLog;
+
+use crate::facts::AccessLog;
+
+pub const FORMAT_KEY: &str = "nginx_http_log_format";
+const MAIN_LOG_KEY: &str = "proxy_access_log";
+const SECOND_LOG_KEY: &str = "nginx_proxy_access_log";
+/// If it is set, it replaces both other logs.
+const LOCATION_LOG_KEY: &str = "nginx_location_access_log";
+/// The settings that a cure may change.
+pub const KEYS: [&str; 4] = [FORMAT_KEY, MAIN_LOG_KEY, SECOND_LOG_KEY, LOCATION_LOG_KEY];
+
+const FORMAT: &str = r#"$msec $status $request_time "$upstream_status" $host "$request""#;
+/// nginx's own format, and what Kong's `kong_log_format` adds to it.
+const COMBINED: &str = concat!(
+    r#"$remote_addr - $remote_user [$time_local] "$request" $status $body_bytes_sent "#,
+    r#""$http_referer" "$http_user_agent""#
+);
+const REQUEST_ID: &str = r#" kong_request_id: "$kong_request_id""#;
+/// What both lack.
+const MISSING_FIELDS: &str = r#" $host $request_time "$upstream_status""#;
+const LOG_FILE: &str = "logs/kctl_access.log";
+const STANDARD_OUTPUT: &str = "/dev/stdout";
+
+pub struct Cure<'a> {
+    present: &'a AccessLog,
+    /// The new values by key.
+    pub settings: BTreeMap<&'static str, String>,
+    /// What the owner should know about them.
+    pub effects: Vec<String>,
+}
+
+impl<'a> Cure<'a> {
+    pub fn new(present: &'a AccessLog) -> Self {
+        Self {
+            present,
+            settings: BTreeMap::new(),
+            effects: Vec::new(),
+        }
+    }
+
+    /// Makes nginx write the log's buffer every second. Returns false if no setting has that log.
+    pub fn flush_sooner(&mut self, log: &ChosenLog) -> bool {
+        let Some((key, mut words)) = self.find_setting(log) else {
+            return false;
+        };
+        words.retain(|word| !word.starts_with("flush="));
+        let value = format!("{} flush=1s", words.join(" "));
+        self.settings.insert(key, value);
+        self.effects
+            .push("flush=1s alone lets kctl see status codes in time".into());
+        true
+    }
+
+    /// Appends the missing fields to a default format on a container's output, where a second log
+    /// would double the lines. Returns false for any other log.
+    pub fn extend_default_format(&mut self, log: &ChosenLog) -> bool {
+        if !self.present.is_supervised {
+            return false;
+        }
+        let request_id = match log.format_name.as_str() {
+            "combined" => "",
+            "kong_log_format" => REQUEST_ID,
+            _ => return false,
+        };
+        let Some((key, words)) = self.find_setting(log) else {
+            return false;
+        };
+        // The path and the format come first.
+        let options = words.get(2..).unwrap_or_default().join(" ");
+        let format = self.define_format(&[COMBINED, request_id, MISSING_FIELDS].concat());
+        let value = format!("{} {format} {options}", log.name);
+        self.settings.insert(key, value.trim_end().to_owned());
+        self.effects
+            .push("each line of the log keeps its fields, and gets three more at its end".into());
+        true
+    }
+
+    pub fn add_log(&mut self) {
+        // Nothing rotates a file in a container.
+        let (path, effect) = if self.present.is_supervised {
+            let effect = "these settings add one line to standard output for each request";
+            (STANDARD_OUTPUT, effect.to_owned())
+        } else {
+            let effect = format!("these settings add {LOG_FILE}; rotate it like Kong's other logs");
+            (LOG_FILE, effect)
+        };
+        self.effects.push(effect);
+        let log = format!("{path} {}", self.define_format(FORMAT));
+
+        if !self.value(LOCATION_LOG_KEY).is_empty() {
+            self.add_directive(LOCATION_LOG_KEY, "access_log", log);
+        } else if self.value(SECOND_LOG_KEY) == "off" {
+            // In this key or the main one, `off` turns off the logs of both.
+            self.settings.insert(SECOND_LOG_KEY, log);
+            self.settings.insert(MAIN_LOG_KEY, "/dev/null".into());
+            self.effects
+                .push("/dev/null keeps Kong's own access log off".into());
+        } else if self.value(MAIN_LOG_KEY) == "off" {
+            self.settings.insert(MAIN_LOG_KEY, log);
+        } else {
+            self.add_directive(SECOND_LOG_KEY, "access_log", log);
+        }
+    }
+
+    /// Returns the name of the new format.
+    fn define_format(&mut self, fields: &str) -> String {
+        // nginx does not start with two formats of one name.
+        let mut name = "kctl".to_owned();
+        while KEYS.iter().any(|key| self.value(key).contains(&name)) {
+            name += "_new";
+        }
+        // Without single quotes, the value is easy to quote in a shell and in YAML.
+        let definition = format!("{name} \"{}\"", fields.replace('"', "\\\""));
+        self.add_directive(FORMAT_KEY, "log_format", definition);
+        name
+    }
+
+    fn add_directive(&mut self, key: &'static str, directive: &str, arguments: String) {
+        let value = match self.value(key) {
+            "" | "off" => arguments,
+            present => format!("{present}; {directive} {arguments}"),
+        };
+        self.settings.insert(key, value);
+    }
+
+    /// The key that has `log` as its only directive, and the words of its value.
+    fn find_setting(&self, log: &ChosenLog) -> Option<(&'static str, Vec<&str>)> {
+        [LOCATION_LOG_KEY, MAIN_LOG_KEY, SECOND_LOG_KEY]
+            .into_iter()
+            .find_map(|key| {
+                let value = self.value(key);
+                let words: Vec<_> = value.split_whitespace().collect();
+                (*words.first()? == log.name && !value.contains(';')).then_some((key, words))
+            })
+    }
+
+    /// Includes the changes so far. Empty if the key is not set.
+    fn value(&self, key: &str) -> &str {
+        let value = self.settings.get(key).or(self.present.settings.get(key));
+        value.map_or("", String::as_str)
+    }
+}

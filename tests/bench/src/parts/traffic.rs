@@ -91,9 +91,6 @@ fn pause_upgrade(
             "--all-nodes",
             "--pause-after",
             "canary",
-            // On a small machine, Kong answers slowly while it builds a router for many routes.
-            "--accept",
-            "slower",
             "--detach",
         ])
         .ok();

@@ -129,7 +129,7 @@ fn a_release_that_harms_a_small_route_reaches_one_node() {
         (
             "2.2.0",
             FAILS,
-            ["ERRORS_ROSE", "were 5xx", "on other nodes"],
+            ["ERRORS_ROSE", "on route r,", "on other nodes"],
         ),
     ] {
         assert_stopped_on_one_node(cluster, version, code, &words);

@@ -173,7 +173,12 @@ impl<'a> NodeTraffic<'a> {
         }
 
         findings.extend(self.find_side_effect(state, group, changed_at, peers));
-        findings.extend(self.judge_routes(state, change, peers));
+        let on_routes = self.judge_routes(state, change, peers);
+        if self.has_several_routes(change) {
+            findings = locate_on_routes(findings, on_routes);
+        } else {
+            findings.extend(on_routes);
+        }
         verdict::sort_findings(&mut findings);
         JudgedNode {
             traffic: *self,
@@ -182,6 +187,16 @@ impl<'a> NodeTraffic<'a> {
             served_at,
             findings,
         }
+    }
+
+    /// Whether a route's figures tell more than the node's.
+    fn has_several_routes(&self, change: NodeChange<'_>) -> bool {
+        let changed_at = self.node_time(change.changed_at);
+        self.select_routes(change.key).is_some_and(|routes| {
+            let answers = routes.all.since(changed_at).answers();
+            let on_only_route = routes.watched.total.since(changed_at).answers();
+            routes.watched.listed.len() > 1 || 2 * on_only_route < answers
+        })
     }
 
     fn judge_routes(
@@ -429,6 +444,21 @@ impl<'a> NodeTraffic<'a> {
         let beyond_timeline_ms = node_time.since(self.report.timeline.until);
         self.leader_time(node_time).plus_ms(beyond_timeline_ms)
     }
+}
+
+/// Puts the findings on routes first, because they say where the harm is. The node's verdict may be
+/// clear a moment sooner, so it quotes the route too.
+fn locate_on_routes(mut on_node: Vec<Finding>, mut on_routes: Vec<Finding>) -> Vec<Finding> {
+    for finding in on_node.iter_mut().filter(|finding| finding.is_clear()) {
+        if let Some(route) = on_routes
+            .iter()
+            .find(|route| route.harm == finding.harm && route.awaits_route())
+        {
+            finding.figures += &format!("; {}", route.figures);
+        }
+    }
+    on_routes.extend(on_node);
+    on_routes
 }
 
 /// The hybrid Kong cluster that the node belongs to, if any.

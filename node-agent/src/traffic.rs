@@ -7,7 +7,7 @@
 //! - *Samples*: what Kong has logged since the previous sample.
 //! - *Gauges*: figures that the logs lack, such as requests in flight. They are read from Kong, and
 //!   arrive with the next sample.
-//! - *Routes*: Kong's routes, and those that each change in progress affects.
+//! - *Routes*: Kong's routes, and which of them each change in progress affects.
 //! - *Turns*: the iterations of the main loop. Each tells which releases Kong runs.
 //!
 //! Once Kong is verified to run a new release, that release gets a *watch*: its requests and errors

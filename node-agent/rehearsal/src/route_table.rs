@@ -1,7 +1,7 @@
 //! Attributes logged requests to routes, and finds the routes that a change affects.
 //!
 //! This is not Kong's router. A log has no headers and often no host, so the table finds the routes
-//! that *may* match, and drops those that lose under each of Kong's routers. If several remain,
+//! that *may* match, and drops the losers under each of Kong's routers. If several remain,
 //! their requests are counted together under one key.
 //!
 //! | Module | Job |
@@ -215,7 +215,7 @@ impl RouteTable {
         found.next().is_none().then_some(route.key)
     }
 
-    /// Each key that stands for several routes, with its parts: routes, or earlier keys of the list.
+    /// Each key that stands for several routes, with its parts: routes, or earlier keys.
     pub fn list_shared_keys(&self) -> Vec<(RouteKey, Vec<RouteKey>)> {
         let cohorts = self.cohorts.iter().map(|(key, positions)| {
             (

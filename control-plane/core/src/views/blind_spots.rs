@@ -14,7 +14,7 @@ use super::ViewSources;
 use crate::rollout::traffic::node_traffic::NodeTraffic;
 use crate::state::operation::{Operation, OperationKind, TrafficCheck};
 
-/// The nodes with the gravest blind spot among those that a change affects. `kctl doctor` lists all.
+/// The change's nodes with the gravest blind spot. `kctl doctor` lists all.
 #[derive(Default)]
 struct Blindness<'a> {
     /// Those of the first of these nodes.

@@ -1,4 +1,4 @@
-//! Finds the access log of Kong's proxy, and reads its lines in whatever format the node's owner
+//! Finds the access log of Kong's proxy, and reads its lines in the format that the node's owner
 //! has chosen.
 //!
 //! | Module | Job |

@@ -122,8 +122,8 @@ impl<'a> ReleaseTraffic<'a> {
         Some(judged)
     }
 
-    /// Chooses how long a node waits for the plugin's routes. Their clients may use only some nodes,
-    /// so any wave can be the first to serve a route with the release.
+    /// Chooses how long a node waits for the plugin's routes. Their clients may use only some
+    /// nodes, so any wave can be the first to serve a route with the release.
     pub(super) fn choose_route_watch(&self, node: &JudgedNode<'_>) -> WatchLength {
         let key = route_watches::operation_key(self.operation);
         let earlier_nodes = || {
@@ -135,19 +135,14 @@ impl<'a> ReleaseTraffic<'a> {
                 Some((traffic.routes(&key)?, traffic.node_time(*loaded_at)))
             })
         };
-        let has_run_before = earlier_nodes().any(|(routes, loaded_at)| {
-            routes
-                .listed
-                .values()
-                .any(|route| route.series.since(loaded_at).answers() > 0)
-        });
+        let has_waited_before = earlier_nodes().any(|(routes, _)| !routes.listed.is_empty());
         let was_checked = |route_key| {
             earlier_nodes().any(|(routes, loaded_at)| match routes.listed.get(route_key) {
                 Some(route) => route.series.since(loaded_at).answers() >= MIN_ROUTE_ANSWERS,
                 None => routes.omits_routes,
             })
         };
-        if has_run_before
+        if has_waited_before
             && node
                 .list_steady_routes(ROUTE_WATCH_MS)
                 .all(|(key, _)| was_checked(key))

@@ -1,7 +1,7 @@
 //! Finds the `access_log` directives that apply to Kong's proxy.
 //!
 //! A *level* is the block `http`, a `server` in it, or a `location`. A level inherits the logs of
-//! the one around it only if it has no `access_log` of its own. `off` cancels all logs of its level.
+//! the one around it only if it has no `access_log` of its own. `off` cancels its whole level.
 
 use crate::gateway::conf::nginx_conf::{self, Directive};
 

@@ -211,7 +211,7 @@ impl Format {
     }
 }
 
-/// Puts braces around a variable at the end of `part`, so that the next part cannot extend its name.
+/// Puts braces around a variable at the end of `part`, so that the next part cannot extend it.
 fn close_last_variable(part: String) -> String {
     match part.rsplit_once('$') {
         Some((before, name)) if name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') => {

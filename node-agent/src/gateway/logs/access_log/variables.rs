@@ -102,7 +102,7 @@ pub(super) enum Syntax {
 }
 
 impl Syntax {
-    /// The syntax that holds whatever a client sends.
+    /// The syntax that holds for any text from a client.
     pub fn of_any_request(variable: &str) -> Self {
         match variable {
             "status" => Self::Status,

@@ -1,14 +1,14 @@
 //! Decides whether more requests are coming on the routes of a change, and are worth the wait.
 //!
-//! A route's past *promises* requests if they came steadily up to the change. A watch waits only for
-//! promised requests, so idle routes never delay it.
+//! A route's past *promises* requests if they came steadily up to the change. A watch waits only
+//! for promised requests, so idle routes never delay it.
 
 use kctl_shared::routes::{ROUTE_WATCH_MS, RouteCounts, Series, Span};
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
 use super::WatchLength;
-use crate::rollout::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, NodeRoutes};
+use crate::rollout::traffic::verdict::routes::NodeRoutes;
 
 /// Enough requests on one route to raise the suspicion of drastic harm, which extends the watch.
 pub const ROUTE_REQUESTS: u64 = 12;
@@ -16,9 +16,12 @@ pub const ROUTE_REQUESTS: u64 = 12;
 const MISSING_DENIALS: u64 = 4;
 /// Older requests promise nothing.
 const PROMISING_MS: u64 = 120_000;
-/// Requests within a shorter time are one burst, perhaps from a person who tries something.
-const MIN_STEADY_MS: u64 = 1_500;
-/// Requests have stopped after this multiple of their longest pause, and at least [`MIN_STEADY_MS`].
+/// Requests within this time are one *burst*.
+const BURST_MS: u64 = 900;
+/// Fewer bursts may come from a person who tries something.
+const STEADY_BURSTS: u64 = 3;
+/// Requests have stopped after this much silence, and after this multiple of their longest pause.
+const MIN_SILENCE_MS: u64 = 1_500;
 const OVERDUE_FACTOR: u64 = 3;
 /// The longest pause is taken from the spans of this many latest requests.
 const PAUSE_REQUESTS: u64 = 30;
@@ -45,10 +48,14 @@ impl RouteWatch<'_> {
         self.awaits_statuses() || self.awaits_requests() || is_harm_suspected()
     }
 
+    /// Whether the node has any requests now. Rare ones do not keep it busy in between.
     fn has_traffic(self) -> bool {
         let node = self.node;
+        let since = node.node_time(self.changed_at.max(self.now.minus_ms(WATCH_MS)));
+        let has_recent_answer = node.all.spans.last().is_some_and(|span| span.last > since);
         node.report.busy
-            || count_promised(&node.all.spans, node.node_time(self.now), ROUTE_WATCH_MS) > 0
+            || (has_recent_answer
+                && count_promised(&node.all.spans, node.node_time(self.now), ROUTE_WATCH_MS) > 0)
     }
 
     /// Whether requests were counted whose statuses are still in a buffer.
@@ -139,6 +146,8 @@ fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
     let mut requests = 0;
     let mut start = latest.last;
     let mut longest_pause_ms = 0;
+    let mut bursts = 0;
+    let mut last_burst_at = latest.last.plus_ms(BURST_MS);
     for span in past
         .iter()
         .rev()
@@ -151,16 +160,19 @@ fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
             .max(start.since(span.last));
         requests += answers;
         start = span.first;
-        if requests >= PAUSE_REQUESTS && latest.last.since(start) >= MIN_STEADY_MS {
+        if last_burst_at.since(span.first) >= BURST_MS {
+            bursts += answers.min(1 + span.last.since(span.first) / BURST_MS);
+            last_burst_at = span.first;
+        }
+        if requests >= PAUSE_REQUESTS && bursts >= STEADY_BURSTS {
             break;
         }
     }
 
-    let is_steady = requests >= MIN_ROUTE_ANSWERS && latest.last.since(start) >= MIN_STEADY_MS;
     let max_silence_ms = longest_pause_ms
         .saturating_mul(OVERDUE_FACTOR)
-        .max(MIN_STEADY_MS);
-    if !is_steady || end.since(latest.last) > max_silence_ms {
+        .clamp(MIN_SILENCE_MS, ROUTE_WATCH_MS);
+    if bursts < STEADY_BURSTS || end.since(latest.last) > max_silence_ms {
         return 0;
     }
     requests.saturating_mul(ms) / end.max(latest.last).since(start)

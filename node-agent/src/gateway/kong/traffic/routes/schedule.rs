@@ -83,7 +83,7 @@ impl Schedule {
     pub fn record(&mut self, need: Need, outcome: Outcome, now: Instant) {
         self.useless_readings = match (need, outcome) {
             (_, Outcome::Skipped) => return,
-            // A change waits for the retry, whatever failed before it.
+            // A change waits for the retry, so earlier failures do not delay it.
             (Need::NewWatch, _) => 0,
             (_, Outcome::Failed)
             | (Need::UnknownRoute | Need::UnknownLabel, Outcome::SameRoutes) => {

@@ -261,7 +261,7 @@ impl<'a> Evidence<'a> {
         let spans = select_spans_since(change, self.subject);
         Self::collect(change, self.subject, self.symptom, spans, self.whole_past).is_some_and(
             |warm| {
-                // If peers are slow too, chance decides which answers exceed the bound. So compare means.
+                // If peers are slow too, chance decides which answers exceed the bound.
                 let peers_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
                 warm.since.mean_time_ms()
                     >= Some(limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64))

@@ -115,7 +115,7 @@ impl Evidence<'_> {
         newer.successes > 0 && !do_peers_deny_all
     }
 
-    /// Compares the successes with those that the route's former rates promise.
+    /// Compares the successes with the number that the route's former rates promise.
     pub(super) fn affects_usual_clients(&self) -> bool {
         let before = self.before.counts;
         if before.answers() < MIN_ROUTE_ANSWERS {

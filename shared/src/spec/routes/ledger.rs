@@ -13,8 +13,8 @@ use crate::time::Timestamp;
 
 /// Most routes with recent answers. Further ones count only for the node.
 const MAX_ROUTES: usize = 20_000;
-/// The times of this many changes stay exact.
-const EXACT_CHANGES: usize = 8;
+/// The times of this many changes stay exact. An upgrade that rolls back takes three.
+const EXACT_CHANGES: usize = 32;
 /// How often routes without recent answers are forgotten.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
 

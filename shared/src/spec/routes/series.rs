@@ -56,6 +56,15 @@ impl Series {
 
     /// Adds a span of any age.
     pub(super) fn add(&mut self, span: Span, grid: &Grid) {
+        // In a sum of thousands of routes, nearly every span ends within an existing one.
+        let later = self.spans.partition_point(|other| other.last < span.last);
+        if let Some(other) = self.spans.get_mut(later)
+            && other.first <= span.last
+        {
+            other.absorb(&span);
+            return;
+        }
+
         let cell_start = grid.find_cell_start(span.last);
         let index = self.spans.partition_point(|other| other.last < cell_start);
         if let Some(other) = self.spans.get_mut(index)

@@ -6,9 +6,8 @@
 mod faults;
 mod fixture;
 mod misplaced_files;
-mod versions;
-
 mod notes;
+mod versions;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -113,8 +113,9 @@ impl<'a> NodeRoutes<'a> {
         }
     }
 
-    /// The node's timeline with only the answers of the change's routes.
-    fn build_timeline(&self) -> Timeline {
+    /// The node's timeline with only the answers of the change's routes, and none from `reverted`
+    /// periods.
+    fn build_timeline(self, reverted: &[Range<Timestamp>]) -> Timeline {
         let Timeline { until, slices } = &self.report.timeline;
         let mut slices = slices.clone();
         let mut spans = self.watched.total.spans.iter().rev().peekable();
@@ -128,7 +129,9 @@ impl<'a> NodeRoutes<'a> {
                 ..Counts::default()
             };
             while let Some(span) = spans.next_if(|span| find_middle(span) > start) {
-                counts += span.counts.into();
+                if !past::was_reverted(self, span, reverted) {
+                    counts += span.counts.into();
+                }
             }
             *slice = Slice { counts, ..*slice };
         }
@@ -217,7 +220,7 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
     if since.client_errors == 0 && since.server_errors == 0 {
         return Vec::new();
     }
-    let timeline = node.build_timeline();
+    let timeline = node.build_timeline(change.reverted);
     let history = timeline
         .ending_at(node.measured_at)
         .up_to(node.complete_until());
@@ -230,7 +233,7 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
     let timelines: Vec<_> = change
         .peers
         .iter()
-        .map(NodeRoutes::build_timeline)
+        .map(|peer| peer.build_timeline(&[]))
         .collect();
     let peers: Vec<_> = timelines
         .iter()

@@ -19,6 +19,8 @@ const SUFFICIENT_ANSWERS: u64 = 100;
 /// after 60 successes is enough, because it may be the start of an outage.
 const MIN_TURN: f64 = 0.1;
 const MIN_TURN_G: f64 = 10.0;
+/// A reverted period includes the reloads around it, so it may overlap this part of a good span.
+const EDGE_DIVISOR: u64 = 10;
 
 /// Answers, and the time in which they came.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,10 +87,11 @@ pub(super) fn was_reverted(
     span: &Span,
     reverted: &[Range<Timestamp>],
 ) -> bool {
-    let middle = find_middle(span);
-    reverted
-        .iter()
-        .any(|period| (node.node_time(period.start)..node.node_time(period.end)).contains(&middle))
+    let edge_ms = span.last.since(span.first) / EDGE_DIVISOR;
+    reverted.iter().any(|period| {
+        span.first.plus_ms(edge_ms) < node.node_time(period.end)
+            && span.last.minus_ms(edge_ms) >= node.node_time(period.start)
+    })
 }
 
 /// Shortens the past to the time since the symptom's share last turned, up or down.

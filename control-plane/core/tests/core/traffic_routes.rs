@@ -81,6 +81,14 @@ fn harm_on_one_route_stops_at_the_first_node_unless_it_is_accepted() {
 }
 
 #[test]
+fn a_stray_success_does_not_roll_back_the_fix_for_denying_everybody() {
+    let mut statuses = [403; 200];
+    statuses[50] = 200;
+    let world = install(None, |_| vec![route("orders", &statuses, &[200])]);
+    assert_eq!(world.phase(), Phase::Succeeded);
+}
+
+#[test]
 fn a_later_wave_waits_for_routes_that_were_idle_on_the_first_node() {
     for busy_node in 0..NODES {
         let world = install(None, |n| {

@@ -16,6 +16,9 @@ const NEW_CLIENTS_RATE: f64 = 2.0;
 const LOSS_DEVIATIONS: f64 = 3.0;
 /// By how many they must rise in place of denials, if no peer shows that the denied clients stayed.
 const GAIN_DEVIATIONS: f64 = 2.0;
+/// One success in this many answers is a stray one. New workers may answer a few requests before
+/// the agent sees the reload.
+const STRAY_ONE_IN: u64 = 20;
 
 fn success_share(counts: RouteCounts) -> Share {
     Share::new(counts.successes.into(), counts.answers())
@@ -111,8 +114,10 @@ impl Evidence<'_> {
             .map(|span| span.counts)
             .sum();
         // In the last wave, the peers have the new release too.
-        let do_peers_deny_all = on_peers.answers() >= newer.answers() && on_peers.successes == 0;
-        newer.successes > 0 && !do_peers_deny_all
+        let do_peers_deny_all =
+            on_peers.answers() >= newer.answers().min(STRAY_ONE_IN) && on_peers.successes == 0;
+        let has_successes = u64::from(newer.successes) * STRAY_ONE_IN > newer.answers();
+        has_successes && !do_peers_deny_all
     }
 
     /// Compares the successes with the number that the route's former rates promise.

@@ -50,6 +50,12 @@ pub(super) fn list_views(status: &NodeStatus) -> Vec<v1::BlindSpotView> {
         .collect()
 }
 
+/// Looks at the whole timeline, so that a warning does not come and go between rare requests.
+fn has_had_requests(report: &TrafficReport) -> bool {
+    let mut slices = report.timeline.slices.iter();
+    report.busy || slices.any(|slice| slice.counts.requests > 0)
+}
+
 impl<'a> ViewSources<'a> {
     /// The warning for a change of the group's plugin configurations.
     pub fn warn_of_blind_group(&self, group: &GroupName) -> Option<String> {
@@ -113,7 +119,7 @@ impl<'a> ViewSources<'a> {
             .into_iter()
             .filter_map(|node| Some((node, self.fleet.status(node)?.traffic.as_ref()?)))
             .collect();
-        let has_traffic = reports.iter().any(|(_, report)| report.busy);
+        let has_traffic = reports.iter().any(|(_, report)| has_had_requests(report));
         let matters = |unseen| has_traffic || matches!(unseen, Unseen::Statuses | Unseen::Paths);
 
         let spots_by_node = reports

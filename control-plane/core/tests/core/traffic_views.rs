@@ -7,7 +7,7 @@ use kctl_core::state::operation::{Phase, TrafficCheck};
 use kctl_core::views::ViewSources;
 use kctl_shared::route_table::RouteTable;
 use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
-use kctl_shared::timeline::Counts;
+use kctl_shared::timeline::{Counts, Slice};
 use kctl_shared::traffic::TrafficReport;
 
 use crate::world::{World, node};
@@ -108,8 +108,15 @@ fn a_change_warns_once_of_the_blind_spots_that_matter() {
         *report_of(&mut world, n) = TrafficReport::default();
         report_of(&mut world, n).blind_spots.times = Some("no times".into());
     }
-    assert!(warnings(&world).is_empty(), "the group is idle");
-    report_of(&mut world, 0).busy = true;
+    assert!(warnings(&world).is_empty(), "the group has no clients");
+    let one_request = Slice {
+        counts: Counts {
+            requests: 1,
+            ..Counts::default()
+        },
+        ..Slice::default()
+    };
+    report_of(&mut world, 0).timeline.slices = vec![one_request, Slice::default()];
     assert_eq!(
         warnings(&world),
         ["kctl does not see times by route (no times); to change that: kctl doctor"]

@@ -15,7 +15,7 @@ pub const MAX_SPANS: usize = 96;
 const KEPT_MS: u64 = 300_000;
 /// The shortest cell. The others are longer by a power of two, so that cells never overlap.
 const MIN_CELL_MS: u64 = 512;
-/// Up to this age, a cell is at most half as long as it is old. Older cells are twice as long.
+/// A younger cell's length is at most half its age. An older cell's length may equal its age.
 const FINE_AGE_MS: u64 = 30_000;
 /// A series grows by this many spans between two merges.
 const GROWTH: usize = 4;
@@ -57,7 +57,7 @@ impl Series {
     /// Adds a span of any age.
     pub(super) fn add(&mut self, span: Span, grid: &Grid) {
         // In a sum of thousands of routes, nearly every span ends within an existing one.
-        let later = self.spans.partition_point(|other| other.last < span.last);
+        let later = self.count_spans_before(span.last);
         if let Some(other) = self.spans.get_mut(later)
             && other.first <= span.last
         {
@@ -66,7 +66,7 @@ impl Series {
         }
 
         let cell_start = grid.find_cell_start(span.last);
-        let index = self.spans.partition_point(|other| other.last < cell_start);
+        let index = self.count_spans_before(cell_start);
         if let Some(other) = self.spans.get_mut(index)
             && (other.first <= span.last || grid.find_cell_start(other.last) == cell_start)
         {
@@ -78,6 +78,15 @@ impl Series {
             self.merge_aged_spans(grid);
             self.spans.reserve_exact(GROWTH);
         }
+    }
+
+    /// Counts the spans that ended before `time`.
+    fn count_spans_before(&self, time: Timestamp) -> usize {
+        // Most answers are new. With thousands of routes, each step of a search misses the cache.
+        if self.spans.last().is_none_or(|latest| latest.last < time) {
+            return self.spans.len();
+        }
+        self.spans.partition_point(|span| span.last < time)
     }
 
     pub(super) fn merge_aged_spans(&mut self, grid: &Grid) {

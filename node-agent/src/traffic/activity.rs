@@ -8,12 +8,7 @@
 use std::collections::VecDeque;
 
 use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::WATCH_MS;
-
-/// Requests closer together than this count as one burst.
-const BURST_MS: u64 = 900;
-/// How many bursts make traffic regular. Fewer may be a person who tries something.
-const REGULAR_BURSTS: usize = 3;
+use kctl_shared::traffic::{BURST_MS, REGULAR_BURSTS, WATCH_MS};
 
 #[derive(Debug, Default)]
 pub struct Activity {

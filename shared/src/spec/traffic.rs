@@ -21,6 +21,10 @@ use crate::timeline::Timeline;
 pub const WATCH_REQUESTS: u64 = 100;
 /// A watch is complete after this many milliseconds, however few requests came.
 pub const WATCH_MS: u64 = 10_000;
+/// Requests within this many milliseconds count as one *burst*.
+pub const BURST_MS: u64 = 900;
+/// How many bursts make traffic regular. Fewer may come from a person who tries something.
+pub const REGULAR_BURSTS: usize = 3;
 /// Replaces the parts of an error message that also occur in the client's request.
 pub const SCRUBBED: &str = "…";
 

@@ -186,7 +186,8 @@ fn routes_that_a_log_cannot_tell_apart_keep_one_key() {
     table.inherit_from(former);
 
     let label = find_label(&table, orders.key, Some("orders")).unwrap();
-    assert!(label.is_ambiguous && !label.is_certain);
+    assert!(label.is_ambiguous);
+    assert!(!label.is_certain);
     let global = find_label(&table, orders.key, None).unwrap();
     assert!(global.is_certain);
     assert_eq!(global.name, "orders or 7 others");

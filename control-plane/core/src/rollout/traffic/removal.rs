@@ -94,11 +94,6 @@ pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Comman
     Some(round.reroute_command(Phase::RollingBack, Some(error), steps))
 }
 
-/// Suspected harm on a route is only reported, so its proof is not worth a longer wait.
-fn is_reason_to_wait(_: Harm) -> bool {
-    false
-}
-
 fn is_reason_to_abort(finding: &Finding) -> bool {
     finding.is_clear() && matches!(finding.harm, Harm::Crashes | Harm::Throws)
 }
@@ -117,8 +112,9 @@ pub(in crate::rollout) fn check_watch_after_detach(
         let effective_at = deleted_at.plus_ms(traffic.report.config_delay_ms);
         judged.served_at = effective_at;
         let watched_ms = round.now.since(effective_at);
+        // Harm on a route is only reported, so a suspicion does not extend the wait.
         if is_watch_open(&traffic, changed_at, effective_at, round.now)
-            || judged.awaits_routes(WatchLength::Full, watched_ms, round.now, is_reason_to_wait)
+            || judged.awaits_routes(WatchLength::Full, watched_ms, round.now, |_| false)
         {
             return Some(waiting_on_traffic(round, traffic.node, deleted_at));
         }

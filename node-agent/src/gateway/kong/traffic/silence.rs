@@ -5,7 +5,7 @@
 //! twice in a row:
 //!
 //! - The counter rose by more than twice the lines.
-//! - There is a [`Doubt`] about the log. One that has worked does not stop without a cause.
+//! - There is a [`Doubt`] about the log: a reason to think that nginx does not write to it.
 //! - Clients are connected to the proxy's own ports.
 #![deny(clippy::disallowed_methods)]
 

@@ -9,7 +9,7 @@ const FORMATS: &str = "log_format rich '$host $request_time $status \"$request\"
     log_format decoded '$host $request_time $status $uri'; \
     log_format bare '$request';";
 
-/// The chosen log and its gap, or why there is none.
+/// Describes the log that the agent would read and what it lacks, or why no log is usable.
 fn describe_choice(http: &str, server: &str, location: &str) -> String {
     let prefix = tempfile::tempdir().unwrap();
     let kong = format!(

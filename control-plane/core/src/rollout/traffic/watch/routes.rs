@@ -5,7 +5,7 @@
 
 use kctl_shared::routes::{ROUTE_WATCH_MS, RouteCounts, Series, Span};
 use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_shared::traffic::{BURST_MS, REGULAR_BURSTS, WATCH_MS, WATCH_REQUESTS};
 
 use super::WatchLength;
 use crate::rollout::traffic::verdict::routes::NodeRoutes;
@@ -16,10 +16,6 @@ pub const ROUTE_REQUESTS: u64 = 12;
 const MISSING_DENIALS: u64 = 4;
 /// Older requests promise nothing.
 const PROMISING_MS: u64 = 120_000;
-/// Requests within this time are one *burst*.
-const BURST_MS: u64 = 900;
-/// Fewer bursts may come from a person who tries something.
-const STEADY_BURSTS: u64 = 3;
 /// Requests have stopped after this much silence, and after this multiple of their longest pause.
 const MIN_SILENCE_MS: u64 = 1_500;
 const OVERDUE_FACTOR: u64 = 3;
@@ -161,10 +157,10 @@ fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
         requests += answers;
         start = span.first;
         if last_burst_at.since(span.first) >= BURST_MS {
-            bursts += answers.min(1 + span.last.since(span.first) / BURST_MS);
+            bursts += answers.min(1 + span.last.since(span.first) / BURST_MS) as usize;
             last_burst_at = span.first;
         }
-        if requests >= PAUSE_REQUESTS && bursts >= STEADY_BURSTS {
+        if requests >= PAUSE_REQUESTS && bursts >= REGULAR_BURSTS {
             break;
         }
     }
@@ -172,8 +168,10 @@ fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
     let max_silence_ms = longest_pause_ms
         .saturating_mul(OVERDUE_FACTOR)
         .clamp(MIN_SILENCE_MS, ROUTE_WATCH_MS);
-    if bursts < STEADY_BURSTS || end.since(latest.last) > max_silence_ms {
+    if bursts < REGULAR_BURSTS || end.since(latest.last) > max_silence_ms {
         return 0;
     }
-    requests.saturating_mul(ms) / end.max(latest.last).since(start)
+    // The spans come from an agent, and may be out of order.
+    let length_ms = end.max(latest.last).since(start).max(1);
+    requests.saturating_mul(ms) / length_ms
 }

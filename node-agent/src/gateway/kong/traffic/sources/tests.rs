@@ -395,7 +395,8 @@ fn a_log_in_a_poor_format_gives_what_it_has() {
         let mut node = Node::start(setting);
         node.has_counter = false;
         let sample = node.sample(0, line);
-        assert!(sample.is_counted && sample.blind_spots.statuses.is_some());
+        assert!(sample.is_counted);
+        assert!(sample.blind_spots.statuses.is_some());
         assert_eq!(sample.counts.requests, 1);
         assert_eq!(sum_route(&sample, 1).answers(), answers);
         assert_eq!(sample.blind_spots.paths.is_some(), answers == 0);

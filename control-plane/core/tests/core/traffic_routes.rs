@@ -89,6 +89,22 @@ fn a_stray_success_does_not_roll_back_the_fix_for_denying_everybody() {
 }
 
 #[test]
+fn a_stray_error_before_the_change_does_not_hide_a_broken_route() {
+    // One of these requests is the first node's last before its reload.
+    for stray in 55..85 {
+        let mut statuses = [200; 200];
+        statuses[stray] = 404;
+        let world = install(None, |n| {
+            let before: &[u16] = if n == 0 { &statuses } else { &[200] };
+            vec![route("orders", before, &[403])]
+        });
+        assert_eq!(world.error().code, Code::REJECTIONS_ROSE);
+        let reached = world.operation().dispatched_nodes(&[StepKind::Enable]);
+        assert_eq!(reached.len(), 1, "request {stray}");
+    }
+}
+
+#[test]
 fn a_later_wave_waits_for_routes_that_were_idle_on_the_first_node() {
     for busy_node in 0..NODES {
         let world = install(None, |n| {
@@ -106,7 +122,14 @@ fn a_later_wave_waits_for_routes_that_were_idle_on_the_first_node() {
 fn the_summary_claims_only_what_was_seen() {
     let mut ambiguous = route("orders or shop", &[200], &[200]);
     ambiguous.label.is_certain = false;
+    let mut rare_denials = [200; 25];
+    rare_denials[10] = 401;
     for (first_route, claim, names_probe) in [
+        (
+            route("orders", &rare_denials, &[200]),
+            " routes, none denied (",
+            false,
+        ),
         (
             route("orders", &[200], &[200]),
             " requests on 1 of its 2 routes, served as before; ",

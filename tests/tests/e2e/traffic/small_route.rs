@@ -136,7 +136,7 @@ fn a_release_that_harms_a_small_route_reaches_one_node() {
     }
 
     let stdout = upgrade(cluster, "3.0.0", CHECKS_KEY, &[]);
-    for words in ["served as before", "no Lua errors", "$request_time"] {
+    for words in [" requests on ", "no Lua errors", "$request_time"] {
         assert_contains(&stdout, words);
     }
     let stdout = upgrade(cluster, "4.0.0", ACCEPTS_ALL, &["--accept", "open"]);

@@ -12,7 +12,7 @@ use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
 use kctl_shared::statistics::{Share, Significance};
 
 use crate::rollout::traffic::judged_node::JudgedNode;
-use crate::rollout::traffic::verdict::routes::{DRASTIC, NodeRoutes};
+use crate::rollout::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes};
 use crate::rollout::traffic::verdict::{Finding, Harm};
 use crate::state::model::ClusterState;
 
@@ -177,16 +177,21 @@ impl<'a> RouteCoverage<'a> {
             return None;
         }
         let errors = u64::from(self.since.client_errors) + u64::from(self.since.server_errors);
-        let lacks_past = self
-            .certain_routes()
-            .all(|route| route.before.answers() == 0);
+        let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
         let has_new_errors = self.certain_routes().any(VisitedRoute::has_new_errors);
-        Some(if lacks_past {
+        Some(if before.answers() == 0 {
             format!("{errors} with 4xx or 5xx, none before to compare with")
-        } else if has_new_errors || self.have_errors_risen() {
+        } else if has_new_errors || self.have_errors_risen(before) {
             format!("{errors} with 4xx or 5xx, no clear rise")
         } else if self.certain_routes().any(VisitedRoute::has_improved) {
             "with more successes than before".to_owned()
+        } else if self.since.denials == 0 && u64::from(before.denials) >= MIN_ROUTE_ANSWERS {
+            // Rare denials may be missing by chance, or because the release lets everybody in.
+            format!(
+                "none denied ({} of {} before)",
+                before.denials,
+                before.answers()
+            )
         } else if self.since.successes == 0 {
             // Such requests may have ended before they reached the plugin's work.
             "without a success, as before".to_owned()
@@ -196,8 +201,7 @@ impl<'a> RouteCoverage<'a> {
     }
 
     /// Whether the routes together have more 4xx or 5xx, if only by too little for a finding.
-    fn have_errors_risen(&self) -> bool {
-        let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
+    fn have_errors_risen(&self, before: RouteCounts) -> bool {
         let since: RouteCounts = self.certain_routes().map(|route| route.since).sum();
         [
             (since.client_errors, before.client_errors),

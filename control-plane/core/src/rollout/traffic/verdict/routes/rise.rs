@@ -17,7 +17,7 @@ use kctl_shared::statistics::{Share, Significance};
 use super::fisher::find_chance;
 use super::past::{self, Stretch};
 use super::symptom::Symptom;
-use super::{RouteChange, Subject};
+use super::{NodeRoutes, RouteChange, Subject};
 use crate::rollout::traffic::verdict::shares::{FADING_DIVISOR, RECENT_WINDOW_MS};
 use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
 use crate::rollout::traffic::verdict::{Certainty, Finding, Patience};
@@ -85,12 +85,27 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
     if matches!(subject, Subject::Route(_)) && before.denials > 0 {
         symptoms.push(Symptom::Admissions);
     }
-    if let Some(slow @ Symptom::Slow { limit_ms, .. }) = Symptom::slower_than(before)
-        && since.mean_time_ms() >= Some(limit_ms)
-    {
-        symptoms.push(slow);
-    }
+    symptoms.extend(Symptom::find_slowness(before, since));
     symptoms
+}
+
+/// Selects the past since the symptom's last turn. One or two errors just before the change may
+/// begin an outage. But they are no turn if peers serve the route, because these would show it too.
+fn select_own_past<'a>(
+    change: RouteChange<'_>,
+    subject: Subject,
+    whole_past: &'a [Stretch],
+    symptom: Symptom,
+) -> &'a [Stretch] {
+    let past = past::cut_at_last_turn(whole_past, symptom);
+    let share = symptom.share_in(Stretch::sum(past).counts);
+    let is_stray = share.hits > 0 && share.total < MIN_ROUTE_ANSWERS;
+    let serves_route = |peer: &NodeRoutes<'_>| !peer.spans(subject).is_empty();
+    if is_stray && change.peers.iter().any(serves_route) {
+        whole_past
+    } else {
+        past
+    }
 }
 
 fn sum(spans: &[Span]) -> RouteCounts {
@@ -128,7 +143,7 @@ impl<'a> Evidence<'a> {
         whole_past: &'a [Stretch],
     ) -> Option<Self> {
         let since = sum(spans);
-        let past = past::cut_at_last_turn(whole_past, symptom);
+        let past = select_own_past(change, subject, whole_past, symptom);
         let before = Stretch::sum(past);
         if !is_drastic(symptom.share_in(since), symptom.share_in(before.counts)) {
             return None;

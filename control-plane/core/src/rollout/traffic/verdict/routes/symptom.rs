@@ -25,8 +25,9 @@ pub(super) enum Symptom {
 }
 
 impl Symptom {
-    /// Defines what is slow on a route with this `past`; `None` if the histogram cannot show it.
-    pub fn slower_than(past: RouteCounts) -> Option<Self> {
+    /// Defines what is slow on a route with this `past`. Returns `None` if the answers `since` the
+    /// change are not slow on average, or if the histogram cannot show it.
+    pub fn find_slowness(past: RouteCounts, since: RouteCounts) -> Option<Self> {
         let mean_ms = past.mean_time_ms()?;
         // A few long polls must not make every time look usual.
         let usual_bound = past
@@ -37,9 +38,14 @@ impl Symptom {
             usual_bound.map_or(mean_ms, |bound| mean_ms.min(TIME_BOUNDS_MS[bound].into()));
 
         let limit_ms = find_slow_limit_ms(usual_ms as f64) as u64;
-        let bound = TIME_BOUNDS_MS
+        let new_ms = since.mean_time_ms().filter(|ms| *ms >= limit_ms)?;
+
+        // Prefer the first bound above the limit. But the new time may lie between the two.
+        let above_limit = TIME_BOUNDS_MS.partition_point(|bound| u64::from(*bound) < limit_ms);
+        let reached = TIME_BOUNDS_MS
             .iter()
-            .position(|bound| u64::from(*bound) >= limit_ms)?;
+            .rposition(|bound| u64::from(*bound) <= new_ms)?;
+        let bound = above_limit.min(reached);
         Some(Self::Slow { bound, limit_ms })
     }
 
@@ -95,5 +101,23 @@ impl Symptom {
         };
         let [since, before, peers] = shares;
         describe_rise(&kind, since, before, peers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_threefold_time_is_slow_wherever_the_bounds_lie() {
+        for usual_ms in 20..6_000 {
+            let [before, twofold, threefold] =
+                [1, 2, 3].map(|factor| RouteCounts::of(10, 200, Some(factor * usual_ms)));
+            assert_eq!(Symptom::find_slowness(before, twofold), None);
+
+            let slow = Symptom::find_slowness(before, threefold).unwrap();
+            assert_eq!(slow.share_in(before).hits, 0, "{usual_ms} ms");
+            assert_eq!(slow.share_in(threefold).hits, 10, "{usual_ms} ms");
+        }
     }
 }

@@ -4,7 +4,7 @@
 use kctl_shared::routes::RouteCounts;
 use kctl_shared::statistics::{Share, Significance};
 
-use super::{DRASTIC, Evidence, MIN_ROUTE_ANSWERS};
+use super::{DRASTIC, Evidence, MIN_ROUTE_ANSWERS, select_own_past};
 use crate::rollout::traffic::verdict::routes::past::{self, Stretch};
 use crate::rollout::traffic::verdict::routes::symptom::Symptom;
 use crate::rollout::traffic::verdict::routes::{RouteChange, Subject};
@@ -32,8 +32,8 @@ impl Evidence<'_> {
     pub(super) fn is_worse(&self) -> bool {
         let since = success_share(self.since);
         let lowest_before = [Symptom::ServerErrors, Symptom::Rejections]
-            .map(|symptom| Stretch::sum(past::cut_at_last_turn(self.whole_past, symptom)))
-            .map(|before| success_share(before.counts))
+            .map(|symptom| select_own_past(self.change, self.subject, self.whole_past, symptom))
+            .map(|past| success_share(Stretch::sum(past).counts))
             .into_iter()
             .min_by(|one, other| one.ratio().total_cmp(&other.ratio()))
             .unwrap_or_default();

@@ -10,6 +10,7 @@ mod waits;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::iter::once;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -45,10 +46,12 @@ pub fn is_done(view: &OperationView) -> bool {
 /// Prints the leader's warnings about a change, each once. With `--progress json`, programs read
 /// standard error, so each is a line of JSON.
 pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item = &'a String>) {
-    let mut shown = BTreeSet::new();
+    // A command may get the same warning before its question, and again with each of its changes.
+    static SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     for warning in warnings
         .into_iter()
-        .filter(|warning| shown.insert(*warning))
+        .filter(|warning| shown.insert((*warning).clone()))
     {
         if matches!(style, ProgressStyle::Json) {
             eprintln!(

@@ -58,8 +58,8 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
             after_installs: deferred_count,
             ..DiffOutput::new(comparison, Some(&comparable_files))
         };
+        show_warnings(args.flow.progress, &report.warnings);
         if args.flow.dry_run || !report.problems.is_empty() {
-            show_warnings(args.flow.progress, &report.warnings);
             return report.print(ctx);
         }
         confirm(&report, &args.flow)?;

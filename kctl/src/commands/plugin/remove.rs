@@ -16,7 +16,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};
 use super::summary::{self, describe_duration};
-use crate::cli::{RemovalArgs, RemoveStep, TargetArgs, value_name};
+use crate::cli::{ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
@@ -66,7 +66,7 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
     if needs_confirmation {
-        confirm(ctx, &requests, step).await?;
+        confirm(ctx, &requests, step, args.flow.progress).await?;
     }
 
     if let [request] = &requests[..] {
@@ -164,12 +164,28 @@ fn print_dry_run(
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn confirm(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveStep) -> Outcome {
+async fn confirm(
+    ctx: &CommandContext,
+    requests: &[RemoveRequest],
+    step: RemoveStep,
+    style: ProgressStyle,
+) -> Outcome {
     for request in requests {
-        let preview = ctx
-            .client
-            .unary(PluginApi::preview_remove, request.clone())
-            .await?;
+        let dry_run = RemoveRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        let plan = ctx.client.unary(PluginApi::remove, dry_run).await?;
+        show_warnings(style, &plan.warnings);
+        let preview = match plan.preview {
+            Some(preview) => preview,
+            // The leader already has a removal with this request id.
+            None => {
+                ctx.client
+                    .unary(PluginApi::preview_remove, request.clone())
+                    .await?
+            }
+        };
         write!(io::stderr(), "{}", preview::describe_removal(&preview))?;
         if step != RemoveStep::Purge {
             writeln!(

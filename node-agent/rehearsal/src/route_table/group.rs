@@ -4,7 +4,7 @@
 //! The routes of a group that a request cannot tell apart are a *cohort*: those of one host, or all
 //! of them if the host is unknown.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use kctl_shared::routes::RouteKey;
 use serde_json::json;
@@ -25,8 +25,8 @@ pub struct Group {
     excluded_paths: Box<[Test]>,
     rank: Rank,
     all: Cohort,
-    /// Sorted. The wildcard `*.example.com` is here as `.example.com`.
-    named_hosts: Box<[(String, Cohort)]>,
+    /// The wildcard `*.example.com` is here as `.example.com`.
+    named_hosts: HashMap<String, Cohort>,
     other_hosts: Box<[(Test, Cohort)]>,
 }
 
@@ -102,11 +102,8 @@ impl Group {
 
         let domains = host.match_indices('.').map(|(at, _)| &host[at..]);
         for name in domains.chain([host]) {
-            if let Ok(found) = self
-                .named_hosts
-                .binary_search_by_key(&name, |(name, _)| name)
-            {
-                add(self.named_hosts[found].1, result);
+            if let Some(cohort) = self.named_hosts.get(name) {
+                add(*cohort, result);
             }
         }
         for (test, cohort) in &self.other_hosts {
@@ -178,7 +175,6 @@ fn build_group(members: &[Member], cohorts: &mut Cohorts) -> Group {
             None => other_hosts.push((test.clone(), cohort)),
         }
     }
-    named_hosts.sort_by(|(one, _), (other, _)| one.cmp(other));
 
     let RankedRule { rule, rank, .. } = members[0].ranked;
     Group {
@@ -187,7 +183,7 @@ fn build_group(members: &[Member], cohorts: &mut Cohorts) -> Group {
         excluded_paths: rule.excluded_paths.as_slice().into(),
         rank: *rank,
         all: build_cohort(members, None, cohorts),
-        named_hosts: named_hosts.into(),
+        named_hosts: named_hosts.into_iter().collect(),
         other_hosts: other_hosts.into(),
     }
 }

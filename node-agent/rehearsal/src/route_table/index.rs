@@ -1,67 +1,118 @@
-//! Finds the few groups that may match a path, by a literal text that each of them requires.
+//! Finds the few groups that may match a path, by a literal text that each of them requires. One
+//! pass over the path finds all these texts.
 //!
-//! That is usually the start of the path. But hundreds of patterns may begin alike, as
-//! `/v\d+/orders` does. Those are filed under a later text that begins with a slash.
+//! A group's text is usually the start of its path. But hundreds of patterns may begin alike, as
+//! `/v\d+/orders` does. Those are filed under a later text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
 
 use super::group::Group;
 use crate::planner::condition::Test;
 use crate::planner::pattern::Literals;
 
-/// Testing this many groups costs about as much as a lookup at each slash of a path.
+/// Up to this many groups stay filed under the same start.
 const MAX_ALIKE: usize = 4;
 
 #[derive(Debug, Default)]
 pub struct PathIndex {
-    at_start: Prefixes,
-    at_any_slash: Prefixes,
+    /// `None` in an empty table, and for gigabytes of texts.
+    searcher: Option<AhoCorasick>,
+    /// One for each pattern of `searcher`.
+    entries: Vec<Entry>,
+    /// Positions of groups, in the order of their entries.
+    filed_groups: Vec<usize>,
+    /// The groups that require no text.
+    unfiled_groups: Vec<usize>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    place: Place,
+    /// A part of `filed_groups`.
+    groups: Range<usize>,
+}
+
+/// Where a path must have a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Start,
+    Anywhere,
 }
 
 impl PathIndex {
     pub fn new(groups: &[Group]) -> Self {
         let required: Vec<Literals> = groups.iter().map(find_literals).collect();
-        let mut uses: BTreeMap<&[u8], usize> = BTreeMap::new();
-        for literals in &required {
-            for text in list_inner_texts(literals).chain([&literals.start[..]]) {
-                *uses.entry(text).or_default() += 1;
-            }
-        }
+        let mut by_text = file_groups(&required);
+        let unfiled_groups = by_text.remove(&(&[], Place::Start)).unwrap_or_default();
 
-        let mut at_start = Vec::new();
-        let mut at_any_slash = Vec::new();
-        for (group, literals) in required.iter().enumerate() {
-            let start = &literals.start[..];
-            match list_inner_texts(literals).min_by_key(|text| uses[text]) {
-                Some(text) if uses[start] > MAX_ALIKE.max(uses[text]) => {
-                    at_any_slash.push((text, group))
-                }
-                _ => at_start.push((start, group)),
-            }
+        let mut entries = Vec::with_capacity(by_text.len());
+        let mut filed_groups = Vec::with_capacity(groups.len());
+        for (&(_, place), groups) in &by_text {
+            let first = filed_groups.len();
+            filed_groups.extend(groups);
+            entries.push(Entry {
+                place,
+                groups: first..filed_groups.len(),
+            });
         }
+        // This kind needs the least memory. Paths are too short to gain from a prefilter.
+        let searcher = AhoCorasick::builder()
+            .kind(Some(AhoCorasickKind::ContiguousNFA))
+            .prefilter(false)
+            .build(by_text.keys().map(|(text, _)| text));
         Self {
-            at_start: Prefixes::new(at_start),
-            at_any_slash: Prefixes::new(at_any_slash),
+            searcher: searcher.ok(),
+            entries,
+            filed_groups,
+            unfiled_groups,
         }
     }
 
     /// Calls `visit` once with the position of each group that may match.
     pub fn visit_groups(&self, path: &str, mut visit: impl FnMut(usize)) {
-        let path = path.as_bytes();
-        self.at_start.visit_groups(path, &mut visit);
-        if self.at_any_slash.entries.is_empty() {
+        let Some(searcher) = &self.searcher else {
             return;
-        }
+        };
+        self.unfiled_groups.iter().copied().for_each(&mut visit);
+
         // A client can repeat a text a thousand times in one path.
-        let mut groups = Vec::new();
-        for at in (0..path.len()).filter(|at| path[*at] == b'/') {
-            self.at_any_slash
-                .visit_groups(&path[at..], |group| groups.push(group));
+        let mut seen = BTreeSet::new();
+        for found in searcher.find_overlapping_iter(path) {
+            let entry = &self.entries[found.pattern()];
+            let is_due = match entry.place {
+                Place::Start => found.start() == 0,
+                Place::Anywhere => seen.insert(found.pattern()),
+            };
+            if is_due {
+                let groups = &self.filed_groups[entry.groups.clone()];
+                groups.iter().copied().for_each(&mut visit);
+            }
         }
-        groups.sort_unstable();
-        groups.dedup();
-        groups.into_iter().for_each(visit);
     }
+}
+
+/// Chooses a text for each group, and lists the groups of each text.
+fn file_groups(required: &[Literals]) -> BTreeMap<(&[u8], Place), Vec<usize>> {
+    let mut uses: BTreeMap<&[u8], usize> = BTreeMap::new();
+    for literals in required {
+        for text in list_inner_texts(literals).chain([&literals.start[..]]) {
+            *uses.entry(text).or_default() += 1;
+        }
+    }
+
+    let mut by_text: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    for (group, literals) in required.iter().enumerate() {
+        let start = &literals.start[..];
+        let key = match list_inner_texts(literals).min_by_key(|text| uses[text]) {
+            Some(text) if uses[start] > MAX_ALIKE.max(uses[text]) => (text, Place::Anywhere),
+            _ => (start, Place::Start),
+        };
+        by_text.entry(key).or_default().push(group);
+    }
+    by_text
 }
 
 fn find_literals(group: &Group) -> Literals {
@@ -83,62 +134,11 @@ fn find_literals(group: &Group) -> Literals {
     all
 }
 
-/// The inner literals from their first slash on. A slash alone would be found in every path.
+/// Leaves out single characters, such as a slash, which most paths have.
 fn list_inner_texts(literals: &Literals) -> impl Iterator<Item = &[u8]> {
     literals
         .inner
         .iter()
-        .filter_map(|text| Some(&text[text.iter().position(|byte| *byte == b'/')?..]))
+        .map(Vec::as_slice)
         .filter(|text| text.len() > 1)
-}
-
-/// Finds all entries that are a prefix of a text.
-#[derive(Debug, Default)]
-struct Prefixes {
-    /// Sorted by text.
-    entries: Vec<Prefix>,
-}
-
-#[derive(Debug)]
-struct Prefix {
-    text: Box<[u8]>,
-    group: usize,
-    /// The nearest earlier entry that is a prefix of this one.
-    parent: Option<usize>,
-}
-
-impl Prefixes {
-    fn new(mut texts: Vec<(&[u8], usize)>) -> Self {
-        texts.sort_unstable();
-        let mut prefixes = Self {
-            entries: Vec::with_capacity(texts.len()),
-        };
-        for (text, group) in texts {
-            let parent = prefixes.find_longest(text);
-            prefixes.entries.push(Prefix {
-                text: text.into(),
-                group,
-                parent,
-            });
-        }
-        prefixes
-    }
-
-    /// Every prefix of `text` is also a prefix of the last entry that sorts before it.
-    fn find_longest(&self, text: &[u8]) -> Option<usize> {
-        let end = self.entries.partition_point(|entry| *entry.text <= *text);
-        let mut position = end.checked_sub(1)?;
-        while !text.starts_with(&self.entries[position].text) {
-            position = self.entries[position].parent?;
-        }
-        Some(position)
-    }
-
-    fn visit_groups(&self, text: &[u8], mut visit: impl FnMut(usize)) {
-        let mut next = self.find_longest(text);
-        while let Some(position) = next {
-            visit(self.entries[position].group);
-            next = self.entries[position].parent;
-        }
-    }
 }

@@ -18,7 +18,7 @@ use crate::gateway::{Answers, RouteSets};
 const RELOAD_GAP_MS: u64 = 300;
 /// Delayed answers are seldom older than this many reloads and outages.
 const MAX_GAPS: usize = 16;
-/// Ranking more routes than this takes milliseconds.
+/// Ranking more routes than this takes a large part of the time for a report.
 const MANY_ROUTES: usize = 1_000;
 /// With many routes, this pause lets only every second report rank them.
 const MANY_ROUTES_PAUSE_MS: u64 = 900;
@@ -55,6 +55,10 @@ struct RouteWatch {
 }
 
 impl RouteWatch {
+    fn changed_at(&self) -> Timestamp {
+        self.first_reload_at.unwrap_or(self.started_at)
+    }
+
     /// The routes, or why they are unknown.
     fn find_routes<'a>(
         &'a self,
@@ -222,6 +226,15 @@ impl RouteRecorder {
     }
 
     pub fn update_report(&mut self, now: Timestamp) {
+        let changes = self
+            .watches
+            .values()
+            .filter_map(|watch| match &watch.routes {
+                Some(Ok(set)) => Some((set, watch.changed_at())),
+                Some(Err(_)) | None => None,
+            });
+        self.ledger.follow(changes);
+
         self.report = RouteReport::default();
         if self.has_watches() {
             self.report.all = self.ledger.all().clone();
@@ -233,9 +246,7 @@ impl RouteRecorder {
                     unknown: Some(cause.clone()),
                     ..WatchedRoutes::default()
                 },
-                Some(Ok(set)) => self
-                    .ledger
-                    .report(set, watch.first_reload_at.unwrap_or(watch.started_at)),
+                Some(Ok(set)) => self.ledger.report(set, watch.changed_at()),
             };
             if routes.omits_routes && routes.route_count as usize > MANY_ROUTES {
                 self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);

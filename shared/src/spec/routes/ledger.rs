@@ -1,15 +1,14 @@
-//! Keeps the recent answers of all routes of a node, and chooses the routes that a report lists.
+//! Keeps the recent answers of all routes of a node, and reports on those of a change.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+mod sums;
+
+use std::collections::HashMap;
+use std::sync::Arc;
 
 use super::series::Grid;
-use super::{
-    MAX_LISTED_ROUTES, RouteCounts, RouteKey, RouteSet, RouteTraffic, Series, Span, TIME_BOUNDS_MS,
-    WatchedRoutes,
-};
-use crate::statistics::{Share, Significance};
+use super::{RouteCounts, RouteKey, RouteSet, RouteTraffic, Series, Span, WatchedRoutes};
 use crate::time::Timestamp;
+use sums::ChangeSums;
 
 /// Most routes with recent answers. Further ones count only for the node.
 const MAX_ROUTES: usize = 20_000;
@@ -21,9 +20,23 @@ const SWEEP_INTERVAL_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub struct RouteLedger {
     all: Series,
-    routes: BTreeMap<RouteKey, Series>,
+    routes: HashMap<RouteKey, Series>,
     grid: Grid,
     swept_at: Timestamp,
+    /// Emptied whenever answers are dropped from `routes`.
+    followed: Vec<FollowedChange>,
+}
+
+#[derive(Debug)]
+struct FollowedChange {
+    set: Arc<RouteSet>,
+    sums: ChangeSums,
+}
+
+impl FollowedChange {
+    fn is(&self, set: &RouteSet, changed_at: Timestamp) -> bool {
+        std::ptr::eq(&*self.set, set) && self.sums.changed_at == changed_at
+    }
 }
 
 impl RouteLedger {
@@ -37,6 +50,7 @@ impl RouteLedger {
         self.grid.watched_since = watched_since;
         if now.since(self.swept_at) >= SWEEP_INTERVAL_MS {
             self.swept_at = now;
+            self.followed.clear();
             self.routes.retain(|_, series| {
                 series.merge_aged_spans(&self.grid);
                 !series.spans.is_empty()
@@ -70,11 +84,15 @@ impl RouteLedger {
             && (self.routes.len() < MAX_ROUTES || self.routes.contains_key(&route))
         {
             self.routes.entry(route).or_default().add(span, &self.grid);
+            for change in &mut self.followed {
+                change.sums.add(route, &[span], &self.grid);
+            }
         }
     }
 
     /// Drops the spans that reach beyond `time`.
     pub fn forget_since(&mut self, time: Timestamp) {
+        self.followed.clear();
         for series in self.routes.values_mut().chain([&mut self.all]) {
             series.spans.retain(|span| span.last <= time);
         }
@@ -85,96 +103,61 @@ impl RouteLedger {
         &self.all
     }
 
+    /// Names the changes in progress, by the arguments of their [`Self::report`]. The ledger keeps
+    /// running sums for them, because adding up thousands of series takes milliseconds.
+    pub fn follow<'a>(
+        &mut self,
+        changes: impl IntoIterator<Item = (&'a Arc<RouteSet>, Timestamp)>,
+    ) {
+        let mut former = std::mem::take(&mut self.followed);
+        for (set, changed_at) in changes {
+            let known = former.iter().position(|change| change.is(set, changed_at));
+            let change = match known {
+                Some(index) => former.swap_remove(index),
+                None => FollowedChange {
+                    set: set.clone(),
+                    sums: ChangeSums::new(self, set, changed_at),
+                },
+            };
+            self.followed.push(change);
+        }
+    }
+
     /// Reports on the routes of a change that reached this node at `changed_at`. For a node that
     /// it has not reached, that is the start of the change.
     pub fn report(&self, set: &RouteSet, changed_at: Timestamp) -> WatchedRoutes {
-        let mut total = Series::default();
-        let mut routes = Vec::new();
-        for (key, label) in &set.members {
-            let Some(series) = self.routes.get(key) else {
-                continue;
-            };
-            if label.is_certain {
-                for span in &series.spans {
-                    total.add(*span, &self.grid);
-                }
-            }
-            routes.push((*key, label, series));
-        }
-
-        if routes.len() > MAX_LISTED_ROUTES {
-            routes.sort_by_cached_key(|(_, _, series)| Reverse(Rank::of(series, changed_at)));
-        }
-        let first_omitted = routes.get(MAX_LISTED_ROUTES);
-        let listed = routes
+        let followed = self
+            .followed
             .iter()
-            .take(MAX_LISTED_ROUTES)
-            .map(|&(key, label, series)| {
-                let traffic = RouteTraffic {
-                    label: label.clone(),
-                    series: series.clone(),
-                };
-                (key, traffic)
-            });
+            .find(|change| change.is(set, changed_at));
+        let sums = match followed {
+            Some(change) => &change.sums,
+            None => &ChangeSums::new(self, set, changed_at),
+        };
+        let (keys, first_omitted) = sums.choose_routes();
+        let listed = keys.into_iter().filter_map(|key| {
+            let traffic = RouteTraffic {
+                label: set.members.get(&key)?.clone(),
+                series: self.routes.get(&key)?.clone(),
+            };
+            Some((key, traffic))
+        });
         WatchedRoutes {
             unknown: None,
             route_count: set.route_count,
-            total,
+            total: sums.total.clone(),
             listed: listed.collect(),
             omits_routes: first_omitted.is_some(),
-            omits_changes: first_omitted
-                .is_some_and(|(_, _, series)| Rank::of(series, changed_at).has_clearly_changed()),
+            omits_changes: first_omitted.is_some_and(|rank| rank.has_clearly_changed()),
         }
     }
-}
-
-/// How much a route deserves a place in a report.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    /// The G statistic of its most significant difference; 0 if chance explains them all.
-    difference: u64,
-    answers_since: u64,
-    answers_before: u64,
-}
-
-impl Rank {
-    fn of(series: &Series, changed_at: Timestamp) -> Self {
-        let (earlier, _) = series.split_at(changed_at);
-        let before: RouteCounts = earlier.iter().map(|span| span.counts).sum();
-        let since = series.since(changed_at);
-
-        let difference = list_shares(since)
-            .zip(list_shares(before))
-            .filter(|(since, before)| since.exceeds(*before, 0.0, Significance::Weak))
-            .map(|(since, before)| since.g_statistic(before) as u64)
-            .max();
-        Self {
-            difference: difference.unwrap_or_default(),
-            answers_since: since.answers(),
-            answers_before: before.answers(),
-        }
-    }
-
-    fn has_clearly_changed(&self) -> bool {
-        self.difference as f64 >= Significance::Strong.min_g_statistic()
-    }
-}
-
-/// The shares whose rise may be harm. That of successes rises if denials vanish.
-fn list_shares(counts: RouteCounts) -> impl Iterator<Item = Share> {
-    let statuses = [counts.successes, counts.client_errors, counts.server_errors]
-        .map(|hits| Share::new(hits.into(), counts.answers()));
-    let times: [Share; TIME_BOUNDS_MS.len()] = counts
-        .slower
-        .map(|hits| Share::new(hits.into(), counts.timed.into()));
-    statuses.into_iter().chain(times)
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::{MAX_SPANS, RouteLabel};
+    use super::super::{MAX_LISTED_ROUTES, MAX_SPANS, RouteLabel};
     use super::*;
 
     const START: Timestamp = Timestamp(1_000_000);
@@ -191,6 +174,37 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn running_sums_give_the_same_report_as_adding_up(
+            answers in prop::collection::vec((0..100u64, 0..400u64, 200..600u16), 1..400),
+            change_ms in 0..60_000u64,
+            outage_step in 0..800usize,
+        ) {
+            let changed_at = START.plus_ms(change_ms);
+            let set = Arc::new(select_routes(90));
+            let mut ledger = RouteLedger::default();
+            ledger.mark_change(changed_at);
+            let mut now = START;
+            for (step, &(route, pause_ms, status)) in answers.iter().enumerate() {
+                now = now.plus_ms(pause_ms);
+                ledger.advance(now, None);
+                if step == outage_step {
+                    ledger.forget_since(now.minus_ms(2_000));
+                }
+                ledger.follow([(&set, changed_at)]);
+                ledger.record(Some(route), RouteCounts::of(9, status, None), now);
+            }
+
+            let running = ledger.report(&set, changed_at);
+            ledger.follow([]);
+            let added_up = ledger.report(&set, changed_at);
+            for time in [Timestamp(0), changed_at] {
+                prop_assert_eq!(running.total.since(time), added_up.total.since(time));
+            }
+            prop_assert_eq!(running.listed, added_up.listed);
+            prop_assert_eq!(running.omits_changes, added_up.omits_changes);
+        }
+
         #[test]
         fn each_answer_stays_on_its_side_of_a_change(
             answers in prop::collection::vec((0..3u64, 0..700u64, 0..5_000u64), 1..400),

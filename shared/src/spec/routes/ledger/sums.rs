@@ -1,0 +1,126 @@
+//! Sums the answers on the routes of one change, and chooses the routes that its report lists.
+
+use std::cmp::Reverse;
+
+use super::RouteLedger;
+use crate::routes::series::Grid;
+use crate::routes::{
+    MAX_LISTED_ROUTES, RouteCounts, RouteKey, RouteSet, Series, Span, TIME_BOUNDS_MS,
+};
+use crate::statistics::{Share, Significance};
+use crate::time::Timestamp;
+
+#[derive(Debug)]
+pub(super) struct ChangeSums {
+    pub changed_at: Timestamp,
+    /// The sum over the routes that the change certainly affects.
+    pub total: Series,
+    /// Sorted, and apart from `routes` so that a search stays in the processor's cache.
+    keys: Vec<RouteKey>,
+    /// One for each key.
+    routes: Vec<RouteSums>,
+}
+
+#[derive(Debug, Default)]
+struct RouteSums {
+    before: RouteCounts,
+    since: RouteCounts,
+    is_certain: bool,
+}
+
+impl ChangeSums {
+    pub fn new(ledger: &RouteLedger, set: &RouteSet, changed_at: Timestamp) -> Self {
+        let routes = set.members.values().map(|label| RouteSums {
+            is_certain: label.is_certain,
+            ..RouteSums::default()
+        });
+        let mut sums = Self {
+            changed_at,
+            total: Series::default(),
+            keys: set.members.keys().copied().collect(),
+            routes: routes.collect(),
+        };
+        for key in set.members.keys() {
+            if let Some(series) = ledger.routes.get(key) {
+                sums.add(*key, &series.spans, &ledger.grid);
+            }
+        }
+        sums
+    }
+
+    /// Ignores a route that the change does not affect.
+    pub fn add(&mut self, key: RouteKey, spans: &[Span], grid: &Grid) {
+        let Ok(index) = self.keys.binary_search(&key) else {
+            return;
+        };
+        let route = &mut self.routes[index];
+        for span in spans {
+            if span.first <= self.changed_at {
+                route.before += span.counts;
+            } else {
+                route.since += span.counts;
+            }
+            if route.is_certain {
+                self.total.add(*span, grid);
+            }
+        }
+    }
+
+    /// Returns the routes to list, and the highest rank among the other routes with answers.
+    pub fn choose_routes(&self) -> (Vec<RouteKey>, Option<Rank>) {
+        let mut ranked: Vec<_> = self
+            .routes
+            .iter()
+            .zip(&self.keys)
+            .filter(|(route, _)| route.before.answers() > 0 || route.since.answers() > 0)
+            .map(|(route, key)| (Reverse(Rank::of(route)), *key))
+            .collect();
+        if ranked.len() > MAX_LISTED_ROUTES {
+            ranked.select_nth_unstable(MAX_LISTED_ROUTES);
+        }
+        let listed = ranked.iter().take(MAX_LISTED_ROUTES).map(|(_, key)| *key);
+        let first_omitted = ranked
+            .get(MAX_LISTED_ROUTES)
+            .map(|(Reverse(rank), _)| *rank);
+        (listed.collect(), first_omitted)
+    }
+}
+
+/// How much a route deserves a place in a report.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// The G statistic of its most significant difference; 0 if chance explains them all.
+    difference: u64,
+    answers_since: u64,
+    answers_before: u64,
+}
+
+impl Rank {
+    fn of(&RouteSums { before, since, .. }: &RouteSums) -> Self {
+        let difference = list_shares(since)
+            .zip(list_shares(before))
+            .filter(|(since, _)| since.hits > 0)
+            .filter(|(since, before)| since.exceeds(*before, 0.0, Significance::Weak))
+            .map(|(since, before)| since.g_statistic(before) as u64)
+            .max();
+        Self {
+            difference: difference.unwrap_or_default(),
+            answers_since: since.answers(),
+            answers_before: before.answers(),
+        }
+    }
+
+    pub fn has_clearly_changed(&self) -> bool {
+        self.difference as f64 >= Significance::Strong.min_g_statistic()
+    }
+}
+
+/// The shares whose rise may be harm. That of successes rises if denials vanish.
+fn list_shares(counts: RouteCounts) -> impl Iterator<Item = Share> {
+    let statuses = [counts.successes, counts.client_errors, counts.server_errors]
+        .map(|hits| Share::new(hits.into(), counts.answers()));
+    let times: [Share; TIME_BOUNDS_MS.len()] = counts
+        .slower
+        .map(|hits| Share::new(hits.into(), counts.timed.into()));
+    statuses.into_iter().chain(times)
+}

@@ -105,6 +105,23 @@ fn a_stray_error_before_the_change_does_not_hide_a_broken_route() {
 }
 
 #[test]
+fn a_stray_error_before_the_change_is_not_what_the_summary_compares_with() {
+    for stray in 55..85 {
+        let mut statuses = [200; 200];
+        statuses[stray] = 500;
+        let world = install(None, |n| {
+            vec![if n == 0 {
+                route("orders", &statuses, &[200])
+            } else {
+                idle_route()
+            }]
+        });
+        let checked = summary::latest(world.operation());
+        assert!(checked.contains("served as before"), "{stray}: {checked}");
+    }
+}
+
+#[test]
 fn a_later_wave_waits_for_routes_that_were_idle_on_the_first_node() {
     for busy_node in 0..NODES {
         let world = install(None, |n| {

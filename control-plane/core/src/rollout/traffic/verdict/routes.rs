@@ -96,9 +96,15 @@ impl<'a> NodeRoutes<'a> {
         at: Timestamp,
         reverted: &[Range<Timestamp>],
     ) -> RouteCounts {
-        let past = past::collect(self, Subject::Route(key), at, reverted);
-        let past = past::cut_at_last_turn(&past, Symptom::ServerErrors);
-        Stretch::sum(past::cut_at_last_turn(past, Symptom::Rejections)).counts
+        let whole_past = past::collect(self, Subject::Route(key), at, reverted);
+        let mut past = whole_past.as_slice();
+        for symptom in [Symptom::ServerErrors, Symptom::Rejections] {
+            let since_turn = past::cut_at_last_turn(past, symptom);
+            if !past::is_stray(since_turn, symptom) {
+                past = since_turn;
+            }
+        }
+        Stretch::sum(past).counts
     }
 
     fn spans(&self, subject: Subject) -> &'a [Span] {

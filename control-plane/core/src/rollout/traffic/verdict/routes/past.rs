@@ -102,6 +102,12 @@ pub(super) fn cut_at_last_turn(mut past: &[Stretch], symptom: Symptom) -> &[Stre
     past
 }
 
+/// Whether the past since a turn is no more than one or two answers with the symptom.
+pub(super) fn is_stray(since_turn: &[Stretch], symptom: Symptom) -> bool {
+    let share = symptom.share_in(Stretch::sum(since_turn).counts);
+    share.hits > 0 && share.total < MIN_ROUTE_ANSWERS
+}
+
 /// Returns how many stretches are newer than the turn.
 fn find_clearest_turn(past: &[Stretch], symptom: Symptom) -> Option<usize> {
     let whole = symptom.share_in(Stretch::sum(past).counts);

@@ -98,10 +98,8 @@ fn select_own_past<'a>(
     symptom: Symptom,
 ) -> &'a [Stretch] {
     let past = past::cut_at_last_turn(whole_past, symptom);
-    let share = symptom.share_in(Stretch::sum(past).counts);
-    let is_stray = share.hits > 0 && share.total < MIN_ROUTE_ANSWERS;
     let serves_route = |peer: &NodeRoutes<'_>| !peer.spans(subject).is_empty();
-    if is_stray && change.peers.iter().any(serves_route) {
+    if past::is_stray(past, symptom) && change.peers.iter().any(serves_route) {
         whole_past
     } else {
         past

@@ -23,6 +23,8 @@
 //! | `ChangedIdle` | was just changed, and has no traffic |
 //! | `Changed` | was just changed, and has or expects traffic |
 //!
+//! A `Changed` node that has served thousands of requests samples its logs like a `Compared` one.
+//!
 //! This file does the I/O. The submodules are pure.
 
 mod activity;
@@ -100,7 +102,8 @@ impl Monitor {
 
     async fn keep_sampling(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
         loop {
-            self.pause(sample_interval(self.pace())).await;
+            let pace = self.recorder.lock().pace_for_logs(Timestamp::now());
+            self.pause(sample_interval(pace)).await;
             // Until the main loop's first turn, it is unknown which releases the errors belong to.
             // That turn also makes the first report.
             let has_had_turn = !self.recorder.lock().is_first_turn();

@@ -21,10 +21,10 @@ mod rule;
 mod selection;
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 
 use kctl_shared::digest::Digest;
 use kctl_shared::routes::RouteKey;
+use rustc_hash::FxHashSet;
 
 use crate::planner::draft::{normalize, split_port};
 use group::{Candidate, Cohorts, Group};
@@ -54,7 +54,7 @@ pub struct RouteTable {
 
     /// The keys of candidates that requests have had together, in the order of their discovery.
     combinations: Vec<Box<[RouteKey]>>,
-    combination_keys: HashSet<RouteKey>,
+    combination_keys: FxHashSet<RouteKey>,
     /// For each group, whether it may have had a request with [`Miss::TooManyRoutes`]; or empty.
     crowded: Vec<bool>,
 
@@ -89,12 +89,13 @@ impl RouteTable {
     pub fn new(inventory: Inventory) -> Self {
         let routes = inventory.into_routes();
         let (groups, cohorts) = group::merge_rules(&routes);
+        let (index, groups) = PathIndex::build(groups);
         let mut routes: Vec<Entry> = routes.into_iter().map(|route| route.entry).collect();
         routes.shrink_to_fit();
         let mut by_label: Vec<usize> = (0..routes.len()).collect();
         by_label.sort_by_key(|position| routes[*position].identity.label());
         Self {
-            index: PathIndex::new(&groups),
+            index,
             matches_by_host: groups.iter().any(Group::has_hosts),
             routes,
             by_label,
@@ -104,8 +105,10 @@ impl RouteTable {
         }
     }
 
-    /// Takes over the combinations whose routes still exist, so that a change finds their past.
+    /// Takes over the compiled patterns, and the combinations whose routes still exist, so that a
+    /// change finds their past.
     pub fn inherit_from(&mut self, former: Self) {
+        group::inherit_compiled_paths(&mut self.groups, former.groups);
         for keys in former.combinations {
             let is_valid = keys
                 .iter()
@@ -127,7 +130,7 @@ impl RouteTable {
         target: &[u8],
     ) -> Result<Attribution, Miss> {
         let path = extract_path(target).ok_or(Miss::NoRoute)?;
-        let host = host.and_then(extract_host);
+        let host = host.filter(|_| self.matches_by_host).and_then(extract_host);
         let request = Request {
             methods: Methods::of_request(method),
             host: host.as_deref(),
@@ -259,11 +262,11 @@ fn combine<'a>(hashes: impl IntoIterator<Item = &'a u64>) -> u64 {
 
 /// `None` for a target that nginx rejects before Kong's router runs.
 fn extract_path(target: &[u8]) -> Option<Cow<'_, str>> {
-    let Ok(target) = str::from_utf8(target) else {
-        let repaired = String::from_utf8_lossy(target);
+    let url = memchr::memchr(b'?', target).map_or(target, |query| &target[..query]);
+    let Ok(url) = str::from_utf8(url) else {
+        let repaired = String::from_utf8_lossy(url);
         return Some(extract_path(repaired.as_bytes())?.into_owned().into());
     };
-    let url = target.split_once('?').map_or(target, |(url, _)| url);
     if url.starts_with('/') {
         return Some(normalize(url));
     }

@@ -43,6 +43,8 @@ use watches::{ActiveWatch, find_due_watches};
 const QUIET_MS: u64 = 15_000;
 /// An outage of the database may have begun so many milliseconds before the agent knows it.
 const UNNOTICED_MS: u64 = 5_000;
+/// After this many requests, an error that a watch has not seen hits a small share of clients.
+const AMPLE_REQUESTS: u64 = 5_000;
 /// Makes a [`Tally`] count an error without recording its time.
 const COUNT_ONLY: Option<Timestamp> = None;
 
@@ -119,6 +121,19 @@ impl Recorder {
             Pace::Busy
         } else {
             Pace::Idle
+        }
+    }
+
+    /// As [`Self::pace`]. Quick samples serve to catch a release's first errors, so they end early
+    /// on a node with much traffic.
+    pub fn pace_for_logs(&self, now: Timestamp) -> Pace {
+        let has_ample_requests = self
+            .watches
+            .values()
+            .all(|active| active.watch.requests >= Some(AMPLE_REQUESTS));
+        match self.pace(now) {
+            Pace::Changed if has_ample_requests && !self.has_reloaded => Pace::Compared,
+            pace => pace,
         }
     }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
-const LAYERS: [(&str, &[&str]); 13] = [
+const LAYERS: [(&str, &[&str]); 14] = [
     ("shared", &[]),
     ("kong-config", &["shared"]),
     ("package", &["shared"]),
@@ -18,6 +18,7 @@ const LAYERS: [(&str, &[&str]); 13] = [
         &["shared", "kong-config", "package", "net", "core"],
     ),
     ("conf-editor", &["shared"]),
+    ("log-format", &["shared"]),
     ("rehearsal", &["shared", "kong-config"]),
     (
         "node-agent",
@@ -27,6 +28,7 @@ const LAYERS: [(&str, &[&str]); 13] = [
             "package",
             "net",
             "conf-editor",
+            "log-format",
             "rehearsal",
         ],
     ),

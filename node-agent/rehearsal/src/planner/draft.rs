@@ -188,8 +188,10 @@ impl Draft {
 }
 
 pub fn split_port(authority: &str) -> (&str, Option<&str>) {
-    match authority.rsplit_once(':') {
-        Some((host, port)) if port.parse::<u16>().is_ok() => (host, Some(port)),
+    let before_digits = authority.trim_end_matches(|c: char| c.is_ascii_digit());
+    let port = &authority[before_digits.len()..];
+    match before_digits.strip_suffix(':') {
+        Some(host) if port.parse::<u16>().is_ok() => (host, Some(port)),
         _ => (authority, None),
     }
 }

@@ -4,9 +4,10 @@
 //! The routes of a group that a request cannot tell apart are a *cohort*: those of one host, or all
 //! of them if the host is unknown.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::routes::RouteKey;
+use rustc_hash::FxHashMap;
 use serde_json::json;
 
 use super::inventory::{ParsedRoute, RankedRule};
@@ -18,15 +19,28 @@ use crate::planner::condition::{Match, Test};
 /// The sorted positions of the routes of each cohort that has several.
 pub type Cohorts = BTreeMap<RouteKey, Vec<usize>>;
 
+/// With thousands of routes, each further place in memory that a request reads misses the cache. So
+/// a group fills one line of the cache, and a plain one is judged without its `tests`.
 #[derive(Debug)]
+#[repr(align(64))]
 pub struct Group {
     methods: Methods,
-    pub path: Box<[Test]>,
-    excluded_paths: Box<[Test]>,
     rank: Rank,
     all: Cohort,
+    /// Its only test is a prefix of the path, by which the index finds it.
+    is_plain: bool,
+    tests: Box<UrlTests>,
+}
+
+#[derive(Debug)]
+struct UrlTests {
+    /// See [`Member::shape`].
+    shape: u64,
+    path: Box<[Test]>,
+    excluded_paths: Box<[Test]>,
     /// The wildcard `*.example.com` is here as `.example.com`.
-    named_hosts: HashMap<String, Cohort>,
+    named_hosts: FxHashMap<String, Cohort>,
+    has_wildcards: bool,
     other_hosts: Box<[(Test, Cohort)]>,
 }
 
@@ -72,16 +86,22 @@ impl Group {
         self.all.key
     }
 
+    pub fn path_tests(&self) -> &[Test] {
+        &self.tests.path
+    }
+
     pub fn names_segment(&self, path: &str, segment: &str) -> bool {
-        self.path
+        self.tests
+            .path
             .iter()
             .any(|test| test.evaluate(path) != Match::No && describe(test).contains(segment))
     }
 
     pub fn has_hosts(&self) -> bool {
-        !self.named_hosts.is_empty() || !self.other_hosts.is_empty()
+        !self.tests.named_hosts.is_empty() || !self.tests.other_hosts.is_empty()
     }
 
+    /// Call it only if the index has found the group for the path of `request`.
     pub(super) fn add_candidates(&self, request: &Request, candidates: &mut Vec<Candidate>) {
         let result = self.evaluate_method_and_path(request);
         if result == Match::No {
@@ -96,17 +116,22 @@ impl Group {
             })
         };
         let host = match request.host {
-            Some(host) if self.has_hosts() => host,
+            Some(host) if !self.is_plain && self.has_hosts() => host,
             _ => return add(self.all, result),
         };
 
-        let domains = host.match_indices('.').map(|(at, _)| &host[at..]);
-        for name in domains.chain([host]) {
-            if let Some(cohort) = self.named_hosts.get(name) {
+        let mut add_named = |name| {
+            if let Some(cohort) = self.tests.named_hosts.get(name) {
                 add(*cohort, result);
             }
+        };
+        add_named(host);
+        if self.tests.has_wildcards {
+            for (dot, _) in host.match_indices('.') {
+                add_named(&host[dot..]);
+            }
         }
-        for (test, cohort) in &self.other_hosts {
+        for (test, cohort) in &self.tests.other_hosts {
             match test.evaluate(host) {
                 Match::No => {}
                 host_result => add(*cohort, result.min(host_result)),
@@ -116,13 +141,13 @@ impl Group {
 
     fn evaluate_method_and_path(&self, request: &Request) -> Match {
         let mut result = self.methods.evaluate(request.methods);
-        if result == Match::No {
+        if result == Match::No || self.is_plain {
             return result;
         }
-        for test in &self.path {
+        for test in &self.tests.path {
             result = result.min(test.evaluate(request.path));
         }
-        for test in &self.excluded_paths {
+        for test in &self.tests.excluded_paths {
             result = result.min(test.evaluate(request.path).negate());
         }
         result
@@ -154,12 +179,25 @@ pub(super) fn merge_rules(routes: &[ParsedRoute]) -> (Vec<Group>, Cohorts) {
     members.sort_by_key(|member| (member.shape, member.host));
 
     let mut cohorts = Cohorts::new();
-    let mut groups: Vec<Group> = members
+    let groups = members
         .chunk_by(|one, next| one.shape == next.shape)
         .map(|members| build_group(members, &mut cohorts))
         .collect();
-    groups.shrink_to_fit();
     (groups, cohorts)
+}
+
+/// Replaces tests of paths with the equal ones of `former` groups, whose patterns are compiled.
+pub(super) fn inherit_compiled_paths(groups: &mut [Group], former: Vec<Group>) {
+    let mut paths: FxHashMap<_, _> = former
+        .into_iter()
+        .filter(|group| !group.is_plain)
+        .map(|group| (group.tests.shape, group.tests.path))
+        .collect();
+    for group in groups {
+        if let Some(path) = paths.remove(&group.tests.shape) {
+            group.tests.path = path;
+        }
+    }
 }
 
 fn build_group(members: &[Member], cohorts: &mut Cohorts) -> Group {
@@ -179,12 +217,19 @@ fn build_group(members: &[Member], cohorts: &mut Cohorts) -> Group {
     let RankedRule { rule, rank, .. } = members[0].ranked;
     Group {
         methods: rule.methods,
-        path: rule.path.as_slice().into(),
-        excluded_paths: rule.excluded_paths.as_slice().into(),
         rank: *rank,
         all: build_cohort(members, None, cohorts),
-        named_hosts: named_hosts.into_iter().collect(),
-        other_hosts: other_hosts.into(),
+        is_plain: matches!(rule.path[..], [Test::Prefix(_)])
+            && rule.excluded_paths.is_empty()
+            && rule.host.is_none(),
+        tests: Box::new(UrlTests {
+            shape: members[0].shape,
+            path: rule.path.as_slice().into(),
+            excluded_paths: rule.excluded_paths.as_slice().into(),
+            has_wildcards: named_hosts.iter().any(|(name, _)| name.starts_with('.')),
+            named_hosts: named_hosts.into_iter().collect(),
+            other_hosts: other_hosts.into(),
+        }),
     }
 }
 
@@ -212,7 +257,7 @@ fn build_cohort(members: &[Member], known_host: Option<u64>, cohorts: &mut Cohor
     }
 }
 
-/// The entry for [`Group::named_hosts`]. It is in lower case, like nginx's `$host`.
+/// The entry for [`UrlTests::named_hosts`]. It is in lower case, like nginx's `$host`.
 fn name_host(test: &Test) -> Option<String> {
     match test {
         Test::Equals(name) if !name.starts_with('.') => Some(name.to_ascii_lowercase()),

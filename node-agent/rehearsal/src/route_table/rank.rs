@@ -28,7 +28,7 @@ pub enum Rank {
 pub struct Matchers {
     /// One bit for each of [`LIST_MATCHERS`] that the route has.
     lists: u8,
-    header_count: usize,
+    header_count: u16,
     has_plain_hosts: bool,
     has_port: bool,
     path: PathRank,
@@ -59,7 +59,7 @@ impl Rank {
         };
         Self::Matchers(Matchers {
             lists,
-            header_count: route.header_count(),
+            header_count: route.header_count().try_into().unwrap_or(u16::MAX),
             has_plain_hosts: !hosts.iter().any(|host| host.contains('*')),
             has_port: hosts.iter().any(|host| split_port(host).1.is_some()),
             path,

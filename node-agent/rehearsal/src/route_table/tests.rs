@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
 use kctl_shared::routes::{RouteLabel, RouteScope, RouteSelector, RouteWatches};
+use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
@@ -280,4 +281,43 @@ fn a_route_for_all_paths_names_no_segment() {
     assert!(table.names_segment(b"/tags?a", "tags"));
     assert!(!table.names_segment(b"/services", "services"));
     assert!(!table.names_segment(b"/routes", "routes"));
+}
+
+#[test]
+fn a_changed_pattern_does_not_inherit_the_former_one() {
+    let build_with = |pattern: &str| {
+        build(json!([
+            {"name": "kept", "paths": [r"~/kept/\d+$"]},
+            {"name": "changed", "paths": [pattern]},
+            {"name": "rest", "paths": ["/"]},
+        ]))
+    };
+    let mut former = build_with(r"~/a/\d+$");
+    for request in ["GET /kept/1", "GET /a/1"] {
+        attribute(&mut former, request).unwrap();
+    }
+    let mut table = build_with("~/a/[a-z]+$");
+    table.inherit_from(former);
+    assert_routes(
+        table,
+        &[
+            ("GET /kept/1", "kept"),
+            ("GET /a/x", "changed"),
+            ("GET /a/1", "rest"),
+        ],
+    );
+}
+
+proptest! {
+    #[test]
+    fn the_longest_prefix_of_a_path_wins(
+        prefixes in prop::collection::btree_set("(/[ab]{1,2}){0,4}/a?", 1..40),
+        path in "(/[ab]{1,2}){1,6}",
+    ) {
+        let routes = prefixes.iter().map(|prefix| json!({"name": prefix, "paths": [prefix]}));
+        let mut table = build(routes.collect());
+        let found = attribute(&mut table, &format!("GET {path}?/a")).map(|found| found.key);
+        let longest = prefixes.iter().rfind(|prefix| path.starts_with(*prefix));
+        prop_assert_eq!(found, longest.map(|prefix| table.find_by_label(prefix).unwrap()));
+    }
 }

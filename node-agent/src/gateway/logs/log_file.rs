@@ -104,9 +104,14 @@ impl LogFile {
     /// The next whole lines, at most `limit` bytes of each file.
     pub fn read(&mut self, limit: u64) -> Vec<u8> {
         let mut text = Vec::new();
-        self.refresh_cursors()
-            .for_each(|cursor| cursor.read(limit, &mut text));
+        self.read_into(limit, &mut text);
         text
+    }
+
+    /// As [`Self::read`], but appends to `text`.
+    pub fn read_into(&mut self, limit: u64, text: &mut Vec<u8>) {
+        self.refresh_cursors()
+            .for_each(|cursor| cursor.read(limit, text));
     }
 
     /// Leaves at most `keep` bytes of each file unread; returns the number of skipped bytes.

@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_log_format::{Format, TimeParser};
 use kctl_shared::time::Timestamp;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::access_log::{Format, TimeParser};
+use super::access_log::definition::find_format;
+use super::access_log::read_response;
 use super::error_log::{Crash, LoggedError};
 use super::{entry, error_log, uncaught};
 use crate::gateway::conf::nginx_conf;
@@ -220,7 +222,7 @@ const AMBIGUOUS_FORMATS: &[(&str, &str)] = &[
 static PARSED_FORMATS: LazyLock<BTreeMap<String, Format>> = LazyLock::new(|| {
     let parse = |&(escape, format): &(&str, &str)| {
         let conf = nginx_conf::parse(&format!("log_format mine escape={escape} '{format}';"));
-        (format.to_owned(), Format::find("mine", &conf).unwrap())
+        (format.to_owned(), find_format("mine", &conf).unwrap())
     };
     FORMATS.iter().chain(AMBIGUOUS_FORMATS).map(parse).collect()
 });
@@ -228,7 +230,7 @@ static PARSED_FORMATS: LazyLock<BTreeMap<String, Format>> = LazyLock::new(|| {
 /// The status and the time of a line.
 fn read_access((_, format): (&str, &str), line: &[u8]) -> Option<(u16, Option<Timestamp>)> {
     let mut buffer = Vec::new();
-    let response = PARSED_FORMATS[format].read(line, &mut buffer)?;
+    let response = read_response(&PARSED_FORMATS[format], line, &mut buffer)?;
     let period = response
         .time
         .and_then(|time| TimeParser::default().parse(time));
@@ -297,9 +299,9 @@ proptest! {
         for format in FORMATS.iter().chain(AMBIGUOUS_FORMATS) {
             prop_assert_eq!(read_access(*format, first_line), None);
         }
-        let combined = Format::find("combined", &[]).unwrap();
+        let combined = find_format("combined", &[]).unwrap();
         for line in entry.split(|byte| *byte == b'\n') {
-            prop_assert!(combined.read(line, &mut Vec::new()).is_none());
+            prop_assert!(read_response(&combined, line, &mut Vec::new()).is_none());
         }
     }
 

@@ -229,3 +229,26 @@ pub(super) fn find_due_watches<'a>(
     }
     due_watches
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::Pace;
+
+    #[test]
+    fn quick_samples_last_until_a_watch_has_ample_requests_and_return_with_a_reload() {
+        let now = Timestamp(1_000);
+        let plugin = PluginName::parse("gate").unwrap();
+        let mut recorder = Recorder::default();
+        let watch = recorder.start_watch(&plugin, Grant::default(), now);
+        recorder.watches.insert(plugin, watch);
+
+        recorder.count_watched_requests(1_000);
+        assert_eq!(recorder.pace_for_logs(now), Pace::Changed);
+        recorder.count_watched_requests(10_000);
+        assert_eq!(recorder.pace_for_logs(now), Pace::Compared);
+        assert_eq!(recorder.pace(now), Pace::Changed);
+        recorder.announce_reload(&BTreeMap::new(), None, now);
+        assert_eq!(recorder.pace_for_logs(now), Pace::Changed);
+    }
+}

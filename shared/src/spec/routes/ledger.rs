@@ -2,8 +2,9 @@
 
 mod sums;
 
-use std::collections::HashMap;
 use std::sync::Arc;
+
+use rustc_hash::FxHashMap;
 
 use super::series::Grid;
 use super::{RouteCounts, RouteKey, RouteSet, RouteTraffic, Series, Span, WatchedRoutes};
@@ -20,7 +21,7 @@ const SWEEP_INTERVAL_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub struct RouteLedger {
     all: Series,
-    routes: HashMap<RouteKey, Series>,
+    routes: FxHashMap<RouteKey, Series>,
     grid: Grid,
     swept_at: Timestamp,
     /// Emptied whenever answers are dropped from `routes`.

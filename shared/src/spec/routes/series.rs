@@ -17,8 +17,10 @@ const KEPT_MS: u64 = 300_000;
 const MIN_CELL_MS: u64 = 512;
 /// A younger cell's length is at most half its age. An older cell's length may equal its age.
 const FINE_AGE_MS: u64 = 30_000;
-/// A series grows by this many spans between two merges.
-const GROWTH: usize = 4;
+/// The room for new spans that a long series has after a merge. The next merge is due when it is
+/// full.
+const MIN_ROOM: usize = 6;
+const MAX_ROOM: usize = 10;
 
 /// The answers from `first` to `last`, by the node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,17 +78,19 @@ impl Series {
         self.spans.insert(index, span);
         if self.spans.len() == self.spans.capacity() {
             self.merge_aged_spans(grid);
-            self.spans.reserve_exact(GROWTH);
+            // Without the slack, nearly every merge would move the series to get one more span.
+            if self.spans.capacity() - self.spans.len() < MIN_ROOM {
+                self.spans.reserve_exact(self.spans.len().min(MAX_ROOM));
+            }
         }
     }
 
     /// Counts the spans that ended before `time`.
     fn count_spans_before(&self, time: Timestamp) -> usize {
-        // Most answers are new. With thousands of routes, each step of a search misses the cache.
-        if self.spans.last().is_none_or(|latest| latest.last < time) {
-            return self.spans.len();
-        }
-        self.spans.partition_point(|span| span.last < time)
+        // Most answers are new. With thousands of routes, each step of a binary search would miss
+        // the cache.
+        let latest = self.spans.iter().rposition(|span| span.last < time);
+        latest.map_or(0, |index| index + 1)
     }
 
     pub(super) fn merge_aged_spans(&mut self, grid: &Grid) {

@@ -1,9 +1,9 @@
 //! Responses on their way from a source, the access log or the metrics, into a sample.
 
+use kctl_log_format::Period;
 use kctl_shared::routes::{RouteCounts, RouteKey};
 
 use crate::gateway::Answers;
-use crate::gateway::logs::access_log::Period;
 
 /// Responses of one route and one period.
 #[derive(Clone, Copy, Debug, Default)]

@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use kctl_log_format::Period;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 use tokio::time::Instant;
@@ -20,7 +21,6 @@ use super::metrics::{SYNC_MS, Scrape};
 use crate::gateway::admin_api::{self, AdminApi, ServerGauges};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
-use crate::gateway::logs::access_log::Period;
 use crate::gateway::process::ProcessId;
 use crate::gateway::{Pace, TrafficSample};
 

@@ -86,7 +86,7 @@ fn read_errors(
 ) -> Vec<(Timestamp, UncaughtError)> {
     let mut errors = Vec::new();
     let mut last_time = None;
-    read_chunks(log, |text| {
+    read_chunks(log, &mut Vec::new(), |text| {
         for entry in &entry::entries(&entry::decode(text)) {
             last_time = entry.time().or(last_time);
             if let Some(time) = last_time

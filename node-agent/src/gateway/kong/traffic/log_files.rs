@@ -71,15 +71,20 @@ pub(super) fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Passes the new text of a log to `consume`. Returns the number of bytes that were skipped.
-pub(super) fn read_chunks(log: &mut LogFile, mut consume: impl FnMut(&[u8])) -> u64 {
+/// Passes the new text of a log through `chunk` to `consume`. Returns the number of skipped bytes.
+pub(super) fn read_chunks(
+    log: &mut LogFile,
+    chunk: &mut Vec<u8>,
+    mut consume: impl FnMut(&[u8]),
+) -> u64 {
     let skipped = log.skip(CHUNK_BYTES * MAX_CHUNKS);
     for _ in 0..MAX_CHUNKS {
-        let text = log.read(CHUNK_BYTES);
-        if text.is_empty() {
+        chunk.clear();
+        log.read_into(CHUNK_BYTES, chunk);
+        if chunk.is_empty() {
             break;
         }
-        consume(&text);
+        consume(chunk);
     }
     skipped
 }

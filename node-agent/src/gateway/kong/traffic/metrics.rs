@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use kctl_log_format::Period;
 use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 
 use super::batch::Batch;
 use super::handover::MAX_KEYS;
 use crate::gateway::admin_api::ResponseCounters;
-use crate::gateway::logs::access_log::Period;
 
 /// Each worker adds its counts to the shared ones once a second.
 pub(super) const SYNC_MS: u64 = 1_000;

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use kctl_log_format::Period;
 use kctl_shared::time::Timestamp;
 
 use crate::gateway::TrafficSample;
-use crate::gateway::logs::access_log::{Buffering, Period};
+use crate::gateway::logs::access_log::Buffering;
 
 /// A reload may show as two changes: the new workers start, and then the old ones stop serving.
 const MAX_CHANGES: usize = 16;

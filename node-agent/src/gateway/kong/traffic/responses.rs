@@ -1,18 +1,18 @@
 //! Counts the proxy's responses by route and status, from the lines of its access log.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
+use kctl_log_format::{Period, Response, TimeParser};
 use kctl_shared::routes::{RouteCounts, RouteKey};
 use kctl_shared::time::Timestamp;
 use memchr::memmem::Finder;
+use rustc_hash::FxHashMap;
 
 use super::batch::Batch;
 use super::log_files::{Sharing, lines, read_chunks};
 use super::sent_probes::SentProbes;
 use crate::gateway::admin_api::USER_AGENT;
-use crate::gateway::logs::access_log::{
-    API_SERVERS, ChosenLog, NoLog, Period, Response, TimeParser,
-};
+use crate::gateway::logs::access_log::{API_SERVERS, ChosenLog, NoLog, read_response};
 use crate::gateway::logs::error_log::GATEWAY_ERRORS;
 use crate::gateway::logs::log_file::LogFile;
 
@@ -68,6 +68,15 @@ pub(super) struct AccessLog {
     sharing: Sharing,
     /// The first lines of a request, in a format that has several.
     unfinished: Vec<u8>,
+    scratch: Scratch,
+}
+
+/// Memory that stays from one sample to the next while there is traffic. The allocator would give
+/// it back to the kernel in between.
+#[derive(Debug, Default)]
+struct Scratch {
+    chunk: Vec<u8>,
+    positions: FxHashMap<BatchKey, usize>,
 }
 
 /// What is new in the log.
@@ -104,6 +113,7 @@ impl AccessLog {
             chosen,
             sharing,
             unfinished: Vec::new(),
+            scratch: Scratch::default(),
         }
     }
 
@@ -113,6 +123,10 @@ impl AccessLog {
         probes: &mut SentProbes,
         attribute: &mut Attribute<'_>,
     ) -> Lines {
+        let Scratch { chunk, positions } = &mut self.scratch;
+        // There will be about as many as in the last sample.
+        let batches = Vec::with_capacity(positions.len() + positions.len() / 4);
+        positions.clear();
         let mut counter = Counter {
             log: &self.chosen,
             sharing: self.sharing,
@@ -121,11 +135,14 @@ impl AccessLog {
             attribute,
             own_user_agent: Finder::new(USER_AGENT.as_str()),
             times: TimeParser::default(),
-            positions: HashMap::new(),
-            lines: Lines::default(),
+            positions,
+            lines: Lines {
+                batches,
+                ..Lines::default()
+            },
         };
         let mut buffer = Vec::new();
-        read_chunks(&mut self.file, |text| {
+        read_chunks(&mut self.file, chunk, |text| {
             for line in lines(text) {
                 if self.chosen.format.lines_per_request > 1 {
                     counter.count_part(line, &mut self.unfinished, &mut buffer);
@@ -135,15 +152,24 @@ impl AccessLog {
             }
         });
         let mut lines = counter.lines;
+        if lines.responses == 0 {
+            self.scratch = Scratch::default();
+        }
         lines.is_complete = self.sharing == Sharing::Exclusive
             || !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
-        lines.batches.sort_unstable_by_key(|batch| batch.period);
+        // In the order of their routes, they pass through the ledger's memory without jumps.
+        lines.batches.sort_by_cached_key(|batch| {
+            (
+                batch.period.map_or(Timestamp(0), |period| period.earliest),
+                batch.route.unwrap_or_default(),
+            )
+        });
         lines
     }
 }
 
 /// What the lines of a batch share.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct BatchKey {
     route: Option<RouteKey>,
     earliest: Option<Timestamp>,
@@ -159,7 +185,7 @@ struct Counter<'a, 'f> {
     own_user_agent: Finder<'static>,
     times: TimeParser,
     /// The index of each batch in `lines`.
-    positions: HashMap<BatchKey, usize>,
+    positions: &'a mut FxHashMap<BatchKey, usize>,
     lines: Lines,
 }
 
@@ -182,7 +208,7 @@ impl Counter<'_, '_> {
 
     /// Returns whether the line has the log's format.
     fn count(&mut self, line: &[u8], buffer: &mut Vec<u8>) -> bool {
-        let Some(response) = self.log.format.read(line, buffer) else {
+        let Some(response) = read_response(&self.log.format, line, buffer) else {
             return false;
         };
         if self.sharing != Sharing::Exclusive && self.is_from_api(line, &response) {

@@ -10,6 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use kctl_log_format::{Fields, split_request_line};
 use kctl_shared::name::PluginName;
 use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
@@ -24,7 +25,7 @@ use super::sources::{Inputs, Sources};
 use super::upstreams::{self, FailureCounts};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::resolve;
-use crate::gateway::logs::access_log::{self, Fields, NoLog};
+use crate::gateway::logs::access_log::{self, NoLog};
 use crate::gateway::logs::log_file::{self, FileId, LogFile};
 use crate::gateway::logs::uncaught::{self, Module};
 use crate::gateway::logs::{entry, error_log};
@@ -201,7 +202,7 @@ impl Sampler {
         let version = prepared.dialect.version;
         let mut totals = ErrorLogTotals::default();
         for log in &mut self.error_logs {
-            totals.skipped_bytes += read_chunks(log, |text| {
+            totals.skipped_bytes += read_chunks(log, &mut Vec::new(), |text| {
                 for entry in &entry::entries(&entry::decode(text)) {
                     if error_log::blames_upstream(entry) {
                         let route = find_route_of_entry(entry, fields, routes);
@@ -277,7 +278,7 @@ fn find_route_of_entry(
     routes: &mut Routes,
 ) -> Option<RouteKey> {
     let (request, host) = upstreams::parse_context(entry.context)?;
-    let (method, target) = access_log::split_request_line(request.as_bytes())?;
+    let (method, target) = split_request_line(request.as_bytes())?;
     let host = host.map(str::as_bytes);
     match fields {
         Some(fields) if fields.path => routes.attribute(

@@ -303,9 +303,10 @@ impl Sources {
                     .period
                     .is_none_or(|period| !self.reloads.divide(period))
         });
-        sample
-            .answers
-            .extend(batches.into_iter().map(Answers::from));
+        // Collecting reuses the memory of the batches, which can be thousands.
+        let mut answers: Vec<_> = batches.into_iter().map(Answers::from).collect();
+        answers.splice(..0, sample.answers.drain(..));
+        sample.answers = answers;
     }
 
     fn prepare_lines(

@@ -3,8 +3,10 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
+use kctl_log_format::{Fields, Format};
+
+use super::definition::{COMBINED, find_format};
 use super::directives::{self, Servers};
-use super::format::{COMBINED, Fields, Format};
 use crate::gateway::admin_api::listen::{Listener, Server};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::nginx_conf::{Directive, includes};
@@ -241,13 +243,13 @@ fn examine(
     }
 
     let format_name = format_name_of(log);
-    let (format, format_problem) = match Format::find(&format_name, conf) {
+    let (format, format_problem) = match find_format(&format_name, conf) {
         Some(format) if format.has_status => (format, None),
         Some(format) => (format, Some(NoLog::NoStatus(format_name.clone()))),
         None => {
             let problem = NoLog::UnknownFormat(format_name.clone());
             // Most formats begin like this one.
-            let guess = Format::find(COMBINED, conf).ok_or_else(|| problem.clone())?;
+            let guess = Format::combined().ok_or_else(|| problem.clone())?;
             (guess, Some(problem))
         }
     };

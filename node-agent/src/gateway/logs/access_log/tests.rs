@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use kctl_log_format::TimeParser;
+
 use super::*;
 use crate::gateway::conf::nginx_conf;
 
@@ -112,7 +114,7 @@ fn the_settings_decide_if_the_files_show_no_proxy() {
 fn describe_line(definition: &str, line: &str) -> String {
     let conf = nginx_conf::parse(&format!("log_format mine {definition};"));
     let mut buffer = Vec::new();
-    let format = Format::find("mine", &conf).unwrap();
+    let format = definition::find_format("mine", &conf).unwrap();
     let Some(response) = format.read(line.as_bytes(), &mut buffer) else {
         return String::new();
     };

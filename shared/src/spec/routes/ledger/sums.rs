@@ -68,13 +68,14 @@ impl ChangeSums {
 
     /// Returns the routes to list, and the highest rank among the other routes with answers.
     pub fn choose_routes(&self) -> (Vec<RouteKey>, Option<Rank>) {
-        let mut ranked: Vec<_> = self
+        let answered = self
             .routes
             .iter()
             .zip(&self.keys)
             .filter(|(route, _)| route.before.answers() > 0 || route.since.answers() > 0)
-            .map(|(route, key)| (Reverse(Rank::of(route)), *key))
-            .collect();
+            .map(|(route, key)| (Reverse(Rank::of(route)), *key));
+        let mut ranked = Vec::with_capacity(self.routes.len());
+        ranked.extend(answered);
         if ranked.len() > MAX_LISTED_ROUTES {
             ranked.select_nth_unstable(MAX_LISTED_ROUTES);
         }

@@ -71,7 +71,8 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>) {
         traffic.simulate(WINDOW * 9 / 10),
     );
     let attributed_before = count_attributed();
-    let duration = 3 * WINDOW;
+    // Long enough for the agent to read Kong's routes again.
+    let duration = 16 * WINDOW;
     record("later in the pause", traffic.simulate(duration));
 
     let logged = duration.as_secs_f64() * f64::from(REQUESTS_PER_SECOND);

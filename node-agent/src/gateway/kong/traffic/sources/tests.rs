@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 
+use kctl_log_format::Period;
 use kctl_shared::routes::RouteCounts;
 
 use super::super::log_files::Sharing;
@@ -11,7 +12,7 @@ use super::super::sent_probes::SentProbes;
 use super::super::silence::Clients;
 use super::*;
 use crate::gateway::admin_api::scrape;
-use crate::gateway::logs::access_log::{Period, choose_readable};
+use crate::gateway::logs::access_log::choose_readable;
 use crate::gateway::logs::log_file::LogFile;
 
 const CONF: &str = "http { log_format plain '$status $request_uri';

@@ -1,16 +1,12 @@
 //! Reads what a line of the access log says about its request, by the log's `log_format`.
 
-use super::pattern::{Pattern, Values};
-use super::values::{Escape, parse_last_status, parse_millis, parse_number, split_request_line};
-use super::variables::{Slot, Syntax, split_format};
-use crate::gateway::conf::nginx_conf::{self, Directive};
-use crate::gateway::logs::entry;
+use crate::pattern::{Pattern, Values};
+use crate::values::{Escape, parse_last_status, parse_millis, parse_number, split_request_line};
+use crate::variables::{Slot, Syntax, split_format};
 
-/// The format that nginx defines itself.
-pub(super) const COMBINED: &str = "combined";
-/// Its beginning. The rest has nothing that kctl reads.
+/// The rest of the format `combined` has nothing that kctl reads.
 const COMBINED_BEGINNING: &str = r#"$remote_addr - $remote_user [$time_local] "$request" $status"#;
-/// Most variables of a format. Matching takes a stack frame for each.
+/// Most variables of a format. Matching may take a stack frame for each.
 const MAX_VARIABLES: usize = 256;
 /// `$uri` has this in place of the client's path once nginx has turned to Kong's error page.
 const ERROR_PAGE: &[u8] = b"/kong_error_handler";
@@ -67,34 +63,15 @@ enum TargetSource {
 }
 
 impl Format {
-    /// Finds the format `name` among nginx's directives.
-    pub(crate) fn find(name: &str, directives: &[Directive]) -> Option<Self> {
-        if name == COMBINED {
-            let mut format = Self::parse(COMBINED_BEGINNING, Escape::Default)?;
-            format.any_request.allow_any_end();
-            return Some(format);
-        }
-
-        // The directive is `log_format NAME [escape=MODE] 'TEXT' 'MORE TEXT'…;`.
-        let definition = directives.iter().find(|directive| {
-            directive.name == "log_format"
-                && directive.first() == name
-                && !directive.is_in("stream")
-        })?;
-        let (escape, first_text) = match definition.args.get(1)?.as_str() {
-            "escape=default" => (Escape::Default, 2),
-            "escape=json" => (Escape::Json, 2),
-            "escape=none" => (Escape::None, 2),
-            _ => (Escape::Default, 1),
-        };
-        let text: String = definition.args[first_text..]
-            .iter()
-            .map(|part| close_last_variable(nginx_conf::unescape(part)))
-            .collect();
-        Self::parse(text.trim_matches('\n'), escape)
+    /// The format that nginx defines itself.
+    pub fn combined() -> Option<Self> {
+        let mut format = Self::parse(COMBINED_BEGINNING, Escape::Default)?;
+        format.any_request.allow_any_end();
+        Some(format)
     }
 
-    fn parse(text: &str, escape: Escape) -> Option<Self> {
+    /// Returns `None` for a format with hundreds of variables.
+    pub fn parse(text: &str, escape: Escape) -> Option<Self> {
         let (beginning, variables) = split_format(text);
         if variables.len() > MAX_VARIABLES {
             return None;
@@ -129,17 +106,13 @@ impl Format {
     }
 
     /// Whether the lines of Kong's error pages have the client's path too.
-    pub(super) fn has_original_path(&self) -> bool {
+    pub fn has_original_path(&self) -> bool {
         self.target_source != TargetSource::DecodedPath
     }
 
     /// Returns `None` if the line has another format, or no unambiguous status. `buffer` takes a
     /// target that has escapes.
     pub fn read<'a>(&self, line: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<Response<'a>> {
-        // The error log may be the same file.
-        if entry::begins_with_time(line) && entry::Entry::parse(&entry::decode(line)).is_some() {
-            return None;
-        }
         let values = self.split(line)?;
         // nginx writes a hyphen, or nothing, for a variable without a value.
         let get = |slot: Slot| values[slot as usize].filter(|value| !matches!(value, [] | [b'-']));
@@ -208,15 +181,5 @@ impl Format {
             text = rest;
         }
         buffer
-    }
-}
-
-/// Puts braces around a variable at the end of `part`, so that the next part cannot extend it.
-fn close_last_variable(part: String) -> String {
-    match part.rsplit_once('$') {
-        Some((before, name)) if name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') => {
-            format!("{before}${{{name}}}")
-        }
-        _ => part,
     }
 }

@@ -1,12 +1,12 @@
 //! What nginx can write for each variable of a `log_format`, and which variables kctl reads.
 
-use super::values::{ISO_TIME_BYTES, LOCAL_TIME_BYTES, split_request_line};
+use crate::values::{ISO_TIME_BYTES, LOCAL_TIME_BYTES, split_request_line};
 
 const STATUS_DIGITS: usize = 3;
 
 /// A fact about a request that kctl takes from its line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Slot {
+pub(crate) enum Slot {
     Status,
     UpstreamStatus,
     Time,
@@ -41,14 +41,14 @@ impl Slot {
 
 /// A variable of a format, and the literal text after it.
 #[derive(Debug)]
-pub(super) struct Variable<'a> {
+pub(crate) struct Variable<'a> {
     pub name: String,
     pub slot: Option<Slot>,
     pub separator: &'a str,
 }
 
 /// Splits a format into the text before its first variable, and its variables.
-pub(super) fn split_format(format: &str) -> (&str, Vec<Variable<'_>>) {
+pub(crate) fn split_format(format: &str) -> (&str, Vec<Variable<'_>>) {
     let mut parts = format.split('$');
     let beginning = parts.next().unwrap_or_default();
     let mut variables: Vec<_> = parts.map(parse_variable).collect();
@@ -77,7 +77,7 @@ fn parse_variable(text: &str) -> Variable<'_> {
 
 /// Limits the values that a variable can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Syntax {
+pub(crate) enum Syntax {
     Status,
     /// A time of so many bytes.
     Time(usize),
@@ -160,12 +160,17 @@ impl Syntax {
         }
     }
 
-    /// Whether nginx can write `value` for a variable with this syntax.
-    pub fn allows(self, value: &[u8]) -> bool {
-        self.max_length(value) == value.len() && self.is_complete(value)
+    /// Whether a value that `next_byte` follows always has its greatest length.
+    pub fn is_longest_before(self, next_byte: u8) -> bool {
+        match self {
+            Self::Status | Self::Time(_) => true,
+            Self::Numbers | Self::Statuses | Self::Words if next_byte == b' ' => false,
+            _ => self.max_length(&[next_byte]) == 0,
+        }
     }
 
     /// The greatest length of a value at the beginning of `text`.
+    #[inline]
     pub fn max_length(self, text: &[u8]) -> usize {
         let end = match self {
             Self::Status => return text.len().min(STATUS_DIGITS),
@@ -190,6 +195,7 @@ impl Syntax {
     }
 
     /// Whether `value`, which is within [`Self::max_length`], is a whole value.
+    #[inline]
     pub fn is_complete(self, value: &[u8]) -> bool {
         match self {
             Self::Status => value.len() == STATUS_DIGITS && value.iter().all(u8::is_ascii_digit),

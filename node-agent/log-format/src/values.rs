@@ -3,14 +3,14 @@
 use kctl_shared::time::Timestamp;
 
 /// The lengths of `$time_local` and `$time_iso8601`.
-pub(super) const LOCAL_TIME_BYTES: usize = 26;
-pub(super) const ISO_TIME_BYTES: usize = 25;
+pub(crate) const LOCAL_TIME_BYTES: usize = 26;
+pub(crate) const ISO_TIME_BYTES: usize = 25;
 /// `$msec` is rounded to periods of this length, so that many lines share one.
 const MSEC_PERIOD_MS: u64 = 250;
 
 /// The parameter `escape` of a `log_format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Escape {
+pub enum Escape {
     Default,
     Json,
     None,
@@ -18,7 +18,7 @@ pub(super) enum Escape {
 
 impl Escape {
     /// The first byte that the escaped `text` stands for, and the text after it.
-    pub fn split_first(self, text: &[u8]) -> Option<(u8, &[u8])> {
+    pub(crate) fn split_first(self, text: &[u8]) -> Option<(u8, &[u8])> {
         match (self, text) {
             (Self::Default, [b'\\', b'x', high, low, rest @ ..])
             | (Self::Json, [b'\\', b'u', b'0', b'0', high, low, rest @ ..]) => {
@@ -57,7 +57,7 @@ pub fn split_request_line(line: &[u8]) -> Option<(&[u8], &[u8])> {
     is_well_formed.then_some((method, target))
 }
 
-pub(super) fn parse_number<T: TryFrom<u64>>(digits: &[u8]) -> Option<T> {
+pub(crate) fn parse_number<T: TryFrom<u64>>(digits: &[u8]) -> Option<T> {
     if digits.is_empty() {
         return None;
     }
@@ -69,7 +69,7 @@ pub(super) fn parse_number<T: TryFrom<u64>>(digits: &[u8]) -> Option<T> {
 }
 
 /// Converts seconds such as `1.250` to milliseconds.
-pub(super) fn parse_millis(seconds: &[u8]) -> Option<u64> {
+pub(crate) fn parse_millis(seconds: &[u8]) -> Option<u64> {
     let (whole, fraction) = seconds.split_last_chunk::<3>()?;
     let whole: u64 = parse_number(whole.strip_suffix(b".")?)?;
     whole
@@ -78,7 +78,7 @@ pub(super) fn parse_millis(seconds: &[u8]) -> Option<u64> {
 }
 
 /// The last status in a list such as `502, 200`. Clients get the answer of the last upstream.
-pub(super) fn parse_last_status(list: &[u8]) -> Option<u16> {
+pub(crate) fn parse_last_status(list: &[u8]) -> Option<u16> {
     parse_number(list.rsplit(|byte| *byte == b' ').next()?)
 }
 

@@ -1,0 +1,22 @@
+//! Reads the lines of nginx's access log by their `log_format`.
+//!
+//! This code runs for each request. It has its own crate so that the profile `dist` can optimise it
+//! for speed, and the rest of the agent for size.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `format` | Turns a `log_format` into patterns, and a line into a response |
+//! | `pattern` | Splits a line into the values of its variables |
+//! | `separator` | Finds the literal text between two values |
+//! | `variables` | Knows what nginx can write for each variable |
+//! | `values` | Parses these values |
+#![deny(clippy::disallowed_methods)]
+
+mod format;
+mod pattern;
+mod separator;
+mod values;
+mod variables;
+
+pub use format::{Fields, Format, Response};
+pub use values::{Escape, Period, TimeParser, split_request_line};

@@ -240,7 +240,7 @@ impl<'a> Search<'_, 'a> {
 
     /// Gives `field` the first `length` bytes of `text`. Returns the text after its separator, or
     /// `None` if the value cannot end there.
-    #[inline]
+    #[inline(always)]
     fn take_value(
         &mut self,
         field: &Field,

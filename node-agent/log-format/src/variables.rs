@@ -170,7 +170,7 @@ impl Syntax {
     }
 
     /// The greatest length of a value at the beginning of `text`.
-    #[inline]
+    #[inline(always)]
     pub fn max_length(self, text: &[u8]) -> usize {
         let end = match self {
             Self::Status => return text.len().min(STATUS_DIGITS),
@@ -195,7 +195,7 @@ impl Syntax {
     }
 
     /// Whether `value`, which is within [`Self::max_length`], is a whole value.
-    #[inline]
+    #[inline(always)]
     pub fn is_complete(self, value: &[u8]) -> bool {
         match self {
             Self::Status => value.len() == STATUS_DIGITS && value.iter().all(u8::is_ascii_digit),

@@ -4,6 +4,8 @@
 //! during an outage of the database they say nothing about a release.
 #![deny(clippy::disallowed_methods)]
 
+mod backlog;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use kctl_shared::routes::{
 use kctl_shared::time::Timestamp;
 
 use crate::gateway::{Answers, RouteSets};
+use backlog::Backlog;
 
 /// Old and new workers both take requests for about this long.
 const RELOAD_GAP_MS: u64 = 300;
@@ -26,6 +29,7 @@ const MANY_ROUTES_PAUSE_MS: u64 = 900;
 #[derive(Debug, Default)]
 pub struct RouteRecorder {
     ledger: RouteLedger,
+    backlog: Backlog,
     now: Timestamp,
     gaps: VecDeque<Gap>,
     last_request_at: Option<Timestamp>,
@@ -77,6 +81,7 @@ impl RouteRecorder {
         self.watches.retain(|key, _| selectors.contains_key(key));
         for key in selectors.keys() {
             self.watches.entry(key.clone()).or_insert_with(|| {
+                self.backlog.flush(&mut self.ledger);
                 self.ledger.mark_change(now);
                 RouteWatch {
                     started_at: now,
@@ -111,6 +116,7 @@ impl RouteRecorder {
         let was_clock_set_back = now < self.now;
         if was_clock_set_back {
             self.gaps.clear();
+            self.backlog = Backlog::default();
             self.paused_until = now;
             self.last_request_at = None;
             for watch in self.watches.values_mut() {
@@ -126,6 +132,7 @@ impl RouteRecorder {
     /// Notes a reload in the timeline's slice from `start` to `end`. The leader splits each series
     /// at `start`.
     pub fn note_reload(&mut self, start: Timestamp, end: Timestamp) {
+        self.backlog.flush(&mut self.ledger);
         self.ledger.mark_change(start);
         self.add_gap(start, end.max(start.plus_ms(RELOAD_GAP_MS)));
         for watch in self.watches.values_mut() {
@@ -137,6 +144,7 @@ impl RouteRecorder {
 
     /// Notes an outage of the database that may have begun at `start`.
     pub fn begin_outage(&mut self, start: Timestamp, now: Timestamp) {
+        self.backlog.flush(&mut self.ledger);
         self.ledger.forget_since(start);
         self.add_gap(start, now);
     }
@@ -166,25 +174,38 @@ impl RouteRecorder {
     /// Adds the answers of a sample. The gateway has already dropped delayed answers that may lie
     /// on either side of a reload.
     pub fn record(&mut self, answers: &[Answers], previous_sample_at: Timestamp) {
-        for &Answers {
-            route,
-            counts,
-            sent_at,
-        } in answers
-        {
-            let at = sent_at.unwrap_or(self.now).min(self.now);
+        let now = self.now;
+        for batch in answers {
+            let at = batch.sent_at.unwrap_or(now).min(now);
             self.note_request(at);
-            // A long request or a websocket of an old worker counts when it ends. Without these,
-            // a route would show only its quick denials for a while after a reload.
-            let earliest = sent_at.unwrap_or(previous_sample_at);
-            if !self
-                .gaps
-                .iter()
-                .any(|gap| at > gap.after && earliest <= gap.until)
+            if batch
+                .sent_at
+                .is_some_and(|sent_at| !self.overlaps_gap(sent_at, at))
             {
-                self.ledger.record(route, counts, at);
+                self.ledger.record(batch.route, batch.counts, at);
             }
         }
+
+        // A long request or a websocket of an old worker counts when it ends. Without these, a
+        // route would show only its quick denials for a while after a reload.
+        if self.overlaps_gap(previous_sample_at, now) {
+            return;
+        }
+        let fresh = answers
+            .iter()
+            .filter(|batch| batch.sent_at.is_none())
+            .map(|batch| (batch.route, batch.counts));
+        if answers.len() > MANY_ROUTES && self.backlog.is_empty() {
+            self.backlog.hold(fresh, now);
+        } else {
+            self.backlog.record_with(fresh, now, &mut self.ledger);
+        }
+    }
+
+    fn overlaps_gap(&self, earliest: Timestamp, latest: Timestamp) -> bool {
+        self.gaps
+            .iter()
+            .any(|gap| latest > gap.after && earliest <= gap.until)
     }
 
     pub fn has_watches(&self) -> bool {
@@ -226,6 +247,7 @@ impl RouteRecorder {
     }
 
     pub fn update_report(&mut self, now: Timestamp) {
+        self.backlog.flush(&mut self.ledger);
         let changes = self
             .watches
             .values()

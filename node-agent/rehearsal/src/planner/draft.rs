@@ -241,8 +241,12 @@ fn decode_unreserved(path: &str) -> String {
 
 /// Decodes a path as Kong does, and resolves its empty segments and dots.
 pub fn normalize(path: &str) -> Cow<'_, str> {
-    let mut pairs = path.as_bytes().windows(2);
-    if !pairs.any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
+    let bytes = path.as_bytes();
+    // This runs for each logged request, so a quick search comes before the exact one.
+    let has_escape_or_dot = memchr::memchr2(b'%', b'.', bytes).is_some();
+    let may_change = |pair: &[u8]| matches!(pair, [b'%', _] | [b'/', b'.']);
+    let is_unusual = path.contains("//") || (has_escape_or_dot && bytes.windows(2).any(may_change));
+    if !is_unusual {
         return path.into();
     }
     let decoded = decode_unreserved(path);

@@ -1,7 +1,7 @@
 //! Finds the few groups that may match a path, by a literal text that each of them requires.
 //!
 //! A group's text is usually the start of its path. But hundreds of patterns may begin alike, as
-//! `/v\d+/orders` does. Those are filed under a later text.
+//! `/v\d+/orders` does. Those are filed under a later text, if possible a whole segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
@@ -24,7 +24,9 @@ pub struct PathIndex {
     by_start: FxHashMap<u64, Range<usize>>,
     /// Ascending.
     start_lengths: Vec<usize>,
-    /// Finds all inner texts in one pass. `None` without such texts, and for gigabytes of them.
+    /// The positions of groups, by the hash of a segment.
+    by_segment: FxHashMap<u64, Range<usize>>,
+    /// Finds all other inner texts in one pass. `None` without such texts, and for gigabytes of them.
     searcher: Option<AhoCorasick>,
     /// The positions of groups, for each pattern of `searcher`.
     by_inner_text: Vec<Range<usize>>,
@@ -34,6 +36,8 @@ pub struct PathIndex {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Start,
+    /// Between two slashes.
+    Segment,
     Anywhere,
 }
 
@@ -49,8 +53,11 @@ impl PathIndex {
             ordered.extend(groups);
             match place {
                 Place::Start => {
-                    index.by_start.insert(hash_start(text), positions);
+                    index.by_start.insert(hash_text(text), positions);
                     index.start_lengths.push(text.len());
+                }
+                Place::Segment => {
+                    index.by_segment.insert(hash_text(text), positions);
                 }
                 Place::Anywhere => {
                     index.by_inner_text.push(positions);
@@ -68,27 +75,40 @@ impl PathIndex {
     pub fn visit_groups(&self, path: &str, mut visit: impl FnMut(usize)) {
         let lengths = self.start_lengths.iter();
         for start in lengths.map_while(|length| path.as_bytes().get(..*length)) {
-            if let Some(positions) = self.by_start.get(&hash_start(start)) {
+            if let Some(positions) = self.by_start.get(&hash_text(start)) {
                 positions.clone().for_each(&mut visit);
             }
         }
 
-        let Some(searcher) = &self.searcher else {
-            return;
-        };
         // A client can repeat a text a thousand times in one path.
         let mut seen = BTreeSet::new();
-        for found in searcher.find_overlapping_iter(path) {
-            if seen.insert(found.pattern()) {
-                self.by_inner_text[found.pattern()]
-                    .clone()
-                    .for_each(&mut visit);
+        let mut visit_once = |positions: &Range<usize>| {
+            if seen.insert(positions.start) {
+                positions.clone().for_each(&mut visit);
+            }
+        };
+        if !self.by_segment.is_empty() {
+            list_segments(path.as_bytes())
+                .filter_map(|segment| self.by_segment.get(&hash_text(segment)))
+                .for_each(&mut visit_once);
+        }
+        if let Some(searcher) = &self.searcher {
+            for found in searcher.find_overlapping_iter(path) {
+                visit_once(&self.by_inner_text[found.pattern()]);
             }
         }
     }
 }
 
-fn hash_start(text: &[u8]) -> u64 {
+/// The parts of `text` that have a slash on both sides.
+fn list_segments(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut parts = text.split(|byte| *byte == b'/');
+    parts.next();
+    parts.next_back();
+    parts
+}
+
+fn hash_text(text: &[u8]) -> u64 {
     FxBuildHasher.hash_one(text)
 }
 
@@ -106,19 +126,19 @@ fn build_searcher(texts: &[&[u8]]) -> Option<AhoCorasick> {
 
 /// Chooses one of the `required` texts for each group, and lists the groups of each text.
 fn file_groups(groups: Vec<Group>, required: &[Literals]) -> BTreeMap<(&[u8], Place), Vec<Group>> {
-    let mut uses: BTreeMap<&[u8], usize> = BTreeMap::new();
+    let mut uses: BTreeMap<(&[u8], Place), usize> = BTreeMap::new();
     for literals in required {
-        for text in list_inner_texts(literals).chain([&literals.start[..]]) {
+        for text in list_inner_texts(literals).chain([(&literals.start[..], Place::Start)]) {
             *uses.entry(text).or_default() += 1;
         }
     }
 
     let mut by_text: BTreeMap<_, Vec<Group>> = BTreeMap::new();
     for (group, literals) in groups.into_iter().zip(required) {
-        let start = &literals.start[..];
+        let start = (&literals.start[..], Place::Start);
         let key = match list_inner_texts(literals).min_by_key(|text| uses[text]) {
-            Some(text) if uses[start] > MAX_ALIKE.max(uses[text]) => (text, Place::Anywhere),
-            _ => (start, Place::Start),
+            Some(text) if uses[&start] > MAX_ALIKE.max(uses[&text]) => text,
+            _ => start,
         };
         by_text.entry(key).or_default().push(group);
     }
@@ -144,11 +164,13 @@ fn find_literals(group: &Group) -> Literals {
     all
 }
 
-/// Leaves out single characters, such as a slash, which most paths have.
-fn list_inner_texts(literals: &Literals) -> impl Iterator<Item = &[u8]> {
-    literals
-        .inner
-        .iter()
-        .map(Vec::as_slice)
-        .filter(|text| text.len() > 1)
+/// Segments come first, because they are the quickest to find.
+fn list_inner_texts(literals: &Literals) -> impl Iterator<Item = (&[u8], Place)> {
+    let texts = literals.inner.iter().map(Vec::as_slice);
+    let segments = texts.clone().flat_map(list_segments);
+    // Most paths have any single character, such as a slash.
+    let longer_texts = texts.filter(|text| text.len() > 1);
+    segments
+        .map(|segment| (segment, Place::Segment))
+        .chain(longer_texts.map(|text| (text, Place::Anywhere)))
 }

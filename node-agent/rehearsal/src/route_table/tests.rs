@@ -174,6 +174,22 @@ fn patterns_that_begin_alike_are_told_apart() {
 }
 
 #[test]
+fn a_pattern_is_found_once_by_a_segment_that_a_path_repeats() {
+    let routes =
+        (0..12).map(|n| json!({"name": format!("r{n}"), "paths": [format!(r"~/v\d+/r{n}/x")]}));
+    let repeated = format!("GET /v1/r2/x{}", "/r2".repeat(2 * MAX_CANDIDATES));
+    assert_routes(
+        build(routes.collect()),
+        &[
+            ("GET /v1/r1/xy", "r1"),
+            ("GET /v2/r11/x/r1/x", "r11"),
+            ("GET /v1/r1", ""),
+            (&repeated, "r2"),
+        ],
+    );
+}
+
+#[test]
 fn routes_that_a_log_cannot_tell_apart_keep_one_key() {
     let build_with_tenants = |count| {
         let tenants = (0..count).map(|n| json!({"hosts": [format!("t{n}.test")]}));

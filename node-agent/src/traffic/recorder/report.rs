@@ -72,6 +72,8 @@ impl Recorder {
             return true;
         };
         let interval_ms = match self.pace(now) {
+            // Most of this report would repeat the routes of the last one.
+            Pace::Compared if self.routes.is_paused(now) => 2 * SLICE_MS,
             Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
             Pace::Busy | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
         };

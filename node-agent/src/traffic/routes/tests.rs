@@ -116,3 +116,40 @@ fn answers_from_an_outage_of_the_database_are_left_out() {
     let all = report(&mut recorder, 14_000).all;
     assert_eq!(all.since(Timestamp(0)), RouteCounts::of(2, 200, Some(1)));
 }
+
+#[test]
+fn samples_with_thousands_of_routes_stay_whole_and_on_their_side_of_a_reload() {
+    const ROUTES: u64 = 2_000;
+    for samples_before in 1..5 {
+        let mut recorder = start_watching();
+        let mut now = 2_000;
+        let mut record = |worker, status, pause_ms| {
+            now += pause_ms;
+            // Each sample shares only some routes with the previous one.
+            let answers = Vec::from_iter((now..now + ROUTES).map(|route| Answers {
+                route: Some(route),
+                ..answer(status, 1, None)
+            }));
+            recorder.record(sample(worker, &answers), Timestamp(now));
+            Timestamp(now)
+        };
+        let mut changed_at = Timestamp(0);
+        for _ in 0..samples_before {
+            changed_at = record(1, 500, 500);
+        }
+        // These two lie in the gap.
+        record(2, 404, 100);
+        record(2, 404, 400);
+        for _ in 0..3 {
+            record(2, 200, 500);
+        }
+
+        let all = report(&mut recorder, now).all;
+        assert_eq!(all.since(changed_at).answers(), 3 * ROUTES);
+        assert_eq!(all.since(changed_at).server_errors, 0);
+        assert_eq!(
+            all.since(Timestamp(0)).answers(),
+            (samples_before + 3) * ROUTES
+        );
+    }
+}

@@ -14,6 +14,7 @@ mod order;
 mod ownership;
 mod pin;
 mod policy;
+pub(crate) mod prune;
 mod purpose;
 mod rehearsal;
 mod remove;

@@ -23,6 +23,7 @@ mod membership;
 mod node;
 mod operation;
 mod plugin;
+mod prune;
 mod reads;
 mod references;
 mod related_groups;

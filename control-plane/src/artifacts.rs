@@ -3,15 +3,17 @@
 //!
 //! An artifact counts as stored once the file and its directory are synced. A release is committed
 //! only after a majority of the voters has its artifact. A member that lacks an artifact of the
-//! catalogue fetches it from a peer.
+//! catalogue fetches it from a peer. A [`sweep`] deletes the releases that have left the catalogue.
 //!
 //! The service that transfers artifacts also carries each member's report about itself, its
 //! [`Holdings`].
 
+pub(crate) mod conditions;
 mod peer;
 mod read_cache;
 pub(crate) mod sealed;
 mod store;
+mod sweep;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,6 +30,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
+use kctl_shared::spec::DiskSpace;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -56,7 +59,9 @@ enum CountMissing {
 /// This member's store, with the means to copy artifacts to and from its peers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Artifacts {
+    data_dir: Arc<Path>,
     store: Arc<FileStore>,
+    sweeper: Arc<sweep::Sweeper>,
     read_cache: Arc<ReadCache>,
     consensus: Consensus,
     dialer: Dialer,
@@ -74,7 +79,9 @@ impl Artifacts {
     ) -> Result<Self, Fault> {
         let store = Arc::new(FileStore::open(&data_dir.join("artifacts"))?);
         Ok(Self {
+            data_dir: data_dir.into(),
             store,
+            sweeper: Arc::default(),
             read_cache: Arc::default(),
             consensus,
             dialer,
@@ -89,15 +96,19 @@ impl Artifacts {
     /// `ARTIFACT_NOT_FOUND`, also for saved entities, which only the node that re-creates them may
     /// read; `ARTIFACT_STORE`.
     pub async fn open_release(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
+        // A member may have the file of a pruned release until its next sweep.
+        let unneeded = self
+            .find_unneeded([*digest].into())
+            .await
+            .unwrap_or_default();
+        if !unneeded.is_empty() {
+            return Err(not_a_release(digest));
+        }
         let read = async {
             self.fetch_if_missing(digest).await?;
             let blob = self.get(digest).await?;
             if store::is_sealed(&blob) {
-                let fault = Fault::new(
-                    Code::ARTIFACT_NOT_FOUND,
-                    format!("{digest} is not a release"),
-                );
-                return Err(fault.hint("kctl plugin list"));
+                return Err(not_a_release(digest));
             }
             Ok(blob)
         };
@@ -144,6 +155,12 @@ impl Artifacts {
         Some(Holdings {
             applied_index: answer.applied_index,
             artifacts_missing: answer.artifacts_missing,
+            first_missing: answer
+                .first_missing
+                .iter()
+                .filter_map(|digest| digest.parse().ok())
+                .collect(),
+            disk: DiskSpace::new(answer.data_dir, answer.free_bytes, answer.total_bytes),
             version,
             level,
             certificate: CertificateReport::from_fields(
@@ -253,17 +270,23 @@ impl Artifacts {
                 }
             }
         }
-        Err(Fault::new(
-            Code::ARTIFACT_NOT_FOUND,
-            format!("no reachable member has {digest}"),
-        )
-        .hint("kctl cluster status"))
+        Err(self
+            .consensus
+            .with_state(|state| conditions::describe_loss(state, digest)))
     }
 
-    /// Fetches missing artifacts and deletes unneeded sealed entities until `shutdown`.
+    /// Fetches missing artifacts and deletes unneeded ones until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let started_at = Instant::now();
         loop {
+            match self.sweep().await {
+                Err(fault) if fault.code == Code::ARTIFACT_STORE => {
+                    tracing::warn!(%fault, "cannot delete releases that are no longer needed")
+                }
+                // Without a leader, or with an older one, the files stay for now.
+                Err(_) | Ok(()) => {}
+            }
+
             let referenced = self.consensus.with_state(|state| state.artifacts());
             // Delete nothing soon after a start: the member may not have applied the entries that
             // refer to its files yet.
@@ -289,4 +312,12 @@ impl Artifacts {
             }
         }
     }
+}
+
+fn not_a_release(digest: &Digest) -> Fault {
+    Fault::new(
+        Code::ARTIFACT_NOT_FOUND,
+        format!("{digest} is not a release"),
+    )
+    .hint("kctl plugin list")
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -47,6 +48,8 @@ pub struct Config {
     /// can join with it.
     #[serde(default)]
     pub node_tokens: BTreeMap<GroupName, PathBuf>,
+    /// While this member leads, it prunes all but so many releases of each plugin.
+    pub keep_releases: Option<NonZeroUsize>,
     /// Where operations that end or stall are reported.
     #[serde(default, deserialize_with = "webhook::table")]
     pub webhook: Option<WebhookConfig>,

@@ -15,13 +15,15 @@ pub mod departure;
 pub mod join;
 pub mod levels;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
+use kctl_shared::spec::DiskSpace;
 
 use crate::raft::MemberInfo;
 use crate::state::ClusterState;
@@ -36,6 +38,8 @@ pub struct Holdings {
     pub applied_index: u64,
     /// Number of the catalogue's artifacts that the member lacks.
     pub artifacts_missing: u32,
+    pub first_missing: BTreeSet<Digest>,
+    pub disk: Option<DiskSpace>,
     /// The version of kctl, and the highest feature level that it supports.
     pub version: String,
     pub level: Level,

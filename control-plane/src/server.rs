@@ -337,6 +337,10 @@ fn spawn_cancellable_tasks(
     tasks.spawn_cancellable(api.clone().undo_harmful_revisions().map(Ok));
     let metrics = counters.clone().run(consensus.clone(), api.views.clone());
     tasks.spawn_cancellable(metrics.map(Ok));
+
+    if let Some(keep) = config.keep_releases {
+        tasks.spawn_cancellable(api.clone().enforce_retention(keep).map(Ok));
+    }
 }
 
 /// The gRPC services for clients and agents. REST calls the same ones.

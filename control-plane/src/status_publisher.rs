@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::access::expiry;
+use crate::artifacts::conditions;
 use crate::inventory::Inventory;
 use crate::membership::HoldingsByMember;
 use crate::raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
@@ -124,6 +125,7 @@ impl StatusPublisher {
                 http: member.address.http,
                 raft: member.address.raft,
                 artifacts_missing: report.map(|report| report.artifacts_missing),
+                disk: report.and_then(|report| Some(report.disk.as_ref()?.to_view())),
                 version: report
                     .map(|report| report.version.clone())
                     .unwrap_or_default(),
@@ -155,6 +157,10 @@ impl StatusPublisher {
             view.conditions.extend(
                 self.consensus
                     .with_state(|state| vault::keys::conditions(state, &holdings)),
+            );
+            view.conditions.extend(
+                self.consensus
+                    .with_state(|state| conditions::find_all(state, &view.members, &holdings)),
             );
         }
         view

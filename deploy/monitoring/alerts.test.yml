@@ -130,6 +130,21 @@ tests:
           - {labels: '{alertname="KctlCredentialsExpiring", job="kctl"}', value: 1}
           - {labels: '{alertname="KctlWebhookFailing", job="kctl"}', value: 1}
 
+  - name: a low disk is named with its machine and free space
+    interval: 1m
+    input_series:
+      - {series: 'kctl_raft_leader{job="kctl", instance="a"}', values: 1x10}
+      - {series: 'kctl_disk_free_bytes{job="kctl", instance="a", kind="member", machine="2", directory="/data"}', values: 104857600x10}
+      - {series: 'kctl_disk_size_bytes{job="kctl", instance="a", kind="member", machine="2", directory="/data"}', values: 2147483648x10}
+      - {series: 'kctl_disk_free_bytes{job="kctl", instance="a", kind="node", machine="n", directory="/big"}', values: 50000000000x10}
+      - {series: 'kctl_disk_size_bytes{job="kctl", instance="a", kind="node", machine="n", directory="/big"}', values: 900000000000x10}
+    alert_rule_test:
+      - alertname: KctlDiskLow
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kctl, kind: member, machine: "2", directory: /data}
+            exp_annotations: {summary: /data on member 2 has 100MiB free., action: kctl status}
+
   - name: a missing scrape job is reported
     interval: 1m
     input_series:

@@ -89,6 +89,17 @@ groups:
           summary: "Nodes on which the memory of Kong's workers keeps growing: {{ $value }}."
           action: kctl status
 
+      - alert: KctlDiskLow
+        expr: >-
+          min by (job, kind, machine, directory) (
+            kctl_disk_free_bytes < 0.15 * kctl_disk_size_bytes and on (job, instance) kctl_raft_leader == 1
+          ) < 2 * 2^30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.directory }} on {{ $labels.kind }} {{ $labels.machine }} has {{ $value | humanize1024 }}B free."
+          action: kctl status
+
       - alert: KctlPluginErrors
         expr: max by (job, group, plugin) (increase(kctl_plugin_errors_total[5m])) > 0
         labels: {severity: warning}

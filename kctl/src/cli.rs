@@ -131,6 +131,8 @@ pub enum Format {
     Name,
     /// SARIF 2.1.0; `kctl plugin lint` only.
     Sarif,
+    /// For a comment on a pull request; `kctl diff` only.
+    Markdown,
 }
 
 #[derive(Debug, Subcommand)]

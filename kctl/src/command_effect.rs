@@ -26,7 +26,7 @@ impl Effect {
             (
                 "plugin",
                 "list" | "get" | "history" | "outdated" | "pull" | "diff" | "pin" | "unpin"
-                | "lint" | "export",
+                | "lint" | "export" | "prune",
             )
             | ("node", "list" | "get" | "hold")
             | ("config" | "group" | "status" | "diff" | "audit", _) => Some(Self::Reads),

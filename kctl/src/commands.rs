@@ -28,7 +28,7 @@ use std::process::ExitCode;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use kctl_shared::codes::Code;
 
-use crate::cli::{Cli, Command, Format, PluginCommand};
+use crate::cli::{Cli, Command, ConfigCommand, Format, PluginCommand};
 use crate::client::Client;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
@@ -86,6 +86,18 @@ async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
         return Err(CliError::usage(
             Code::FORMAT_UNKNOWN,
             "only `kctl plugin lint` can write SARIF",
+            "use -o json",
+        ));
+    }
+
+    let is_diff = matches!(
+        cli.command,
+        Command::Diff(_) | Command::Config(ConfigCommand::Diff(_))
+    );
+    if printer.format == Format::Markdown && !is_diff {
+        return Err(CliError::usage(
+            Code::FORMAT_UNKNOWN,
+            "only `kctl diff` can write Markdown",
             "use -o json",
         ));
     }

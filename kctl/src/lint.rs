@@ -22,6 +22,7 @@ mod scan;
 mod show;
 mod target;
 mod upgrade;
+mod values;
 
 pub use check::check_package;
 pub use child::SANDBOX_SUBCOMMAND;
@@ -33,6 +34,7 @@ pub use rules::{Policy, default_level, parse_policy};
 pub use show::{render_sarif, render_text};
 pub use target::KongTarget;
 pub use upgrade::UpgradeCheck;
+pub use values::{Objection, ValueVerdict, read_schema, validate_values};
 
 #[cfg(test)]
 mod tests;

@@ -111,7 +111,7 @@ impl Printer {
         text: impl FnOnce() -> String,
     ) -> Outcome {
         self.print_text(&match self.format {
-            Format::Table | Format::Wide => text(),
+            Format::Table | Format::Wide | Format::Markdown => text(),
             Format::Json | Format::Sarif => to_pretty_json(value) + "\n",
             Format::Jsonl => to_json(value) + "\n",
             Format::Yaml => serde_norway::to_string(value).unwrap_or_default(),

@@ -103,6 +103,8 @@ pub struct Agent {
     pub signers: BTreeSet<String>,
     pub balancer: Balancer,
     pub monitor: Arc<Monitor>,
+    /// The status has the free space of these.
+    pub directories: Vec<PathBuf>,
     /// The accepted spec, for the entity worker.
     pub accepted: watch::Sender<Option<NodeSpec>>,
 }
@@ -127,11 +129,19 @@ impl Agent {
         let mut repairs = Repairs::default();
         let mut last_action_at = Instant::now();
         let mut cached_observation: Option<TimedObservation> = None;
+        let mut received_specs = Vec::new();
 
         loop {
             // Accept all queued specs first, so that the agent acts only on the newest.
             while let Ok(spec) = self.specs.try_recv() {
-                self.accept(spec);
+                received_specs.push(spec);
+            }
+            // A failed write of the ledger ends the agent. So on a full disk it only reports.
+            let can_record = self.ledger.has_room();
+            if can_record {
+                for spec in received_specs.drain(..) {
+                    self.accept(spec);
+                }
             }
 
             // An observation costs Kong time, so reuse the last one after a quick fetch or
@@ -154,7 +164,11 @@ impl Agent {
             self.monitor.on_turn(&*self.gateway, spec, &observed).await;
             self.publish(spec, &observed, None);
 
-            let action = self.choose_action(spec, &observed, Timestamp::now());
+            let action = if can_record {
+                self.choose_action(spec, &observed, Timestamp::now())
+            } else {
+                None
+            };
             let leaves_kong_untouched = matches!(
                 action,
                 Some(Action::Fetch { .. } | Action::Preflight { .. })
@@ -193,7 +207,7 @@ impl Agent {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 spec = self.specs.recv() => match spec {
-                    Some(spec) => self.accept(spec),
+                    Some(spec) => received_specs.push(spec),
                     None => return,
                 },
                 _ = self.entities.changed() => {}
@@ -326,6 +340,7 @@ impl Agent {
     ) {
         let record = self.ledger.record();
         let mut status = status::compose(spec, observed, &record.attempts, current_step);
+        status.disks = kctl_net::disk::measure_all(&self.directories);
         status.task = self.entities.borrow().clone();
         // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;
@@ -439,6 +454,7 @@ impl Agent {
                     .stage(plugin, release, artifact, lua_path)
                     .await
             }
+            Err(fault) if fault.code == Code::DISK_FULL => Err(fault.into()),
             Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
         };
 

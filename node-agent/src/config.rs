@@ -261,6 +261,13 @@ impl Config {
         Ok(())
     }
 
+    /// The directories that the agent and Kong write to.
+    pub fn written_directories(&self) -> Vec<PathBuf> {
+        let mut directories = vec![self.state_dir.clone(), self.lua_dir.clone()];
+        directories.extend(self.kong().map(|kong| kong.prefix));
+        directories
+    }
+
     /// The settings that the reconciler needs.
     pub fn policy(&self) -> AgentPolicy {
         AgentPolicy {

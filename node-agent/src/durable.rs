@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 pub use faults::fault_point;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, MIN_FREE_BYTES};
 
 use crate::guarded;
 
@@ -79,7 +79,7 @@ const SYNC_THREADS: usize = 8;
 pub(crate) const EXIT_DISK_STATE_UNKNOWN: i32 = 70;
 
 /// Bytes that must stay free on the disk besides the ones to write.
-pub const HEADROOM: u64 = 4 << 20;
+pub const HEADROOM: u64 = MIN_FREE_BYTES;
 
 /// Syncs a file or directory. If that fails, the process exits: the content of the disk is unknown
 /// then, and a second sync may wrongly report success.
@@ -349,6 +349,11 @@ pub fn ensure_free(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// `DISK_LOW` or `DISK_FULL`, if the directory is running out of space.
+pub fn find_shortage(directory: &Path) -> Option<Failure> {
+    kctl_net::disk::measure(directory)?.find_shortage()
 }
 
 /// `None` if the file is missing or damaged.

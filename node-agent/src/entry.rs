@@ -238,6 +238,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         comparisons: config_report_rx,
         accepted: accepted_spec_tx,
         policy: config.policy(),
+        directories: config.written_directories(),
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
         monitor,

@@ -265,9 +265,10 @@ pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
 pub struct ConfigCheck {
     /// The preflight masks these fields, in addition to the schema's secrets.
     pub secrets: BTreeSet<String>,
-    /// The change returns to a former release, which may then drop any value. Other changes may
-    /// drop only defaults.
+    /// The change returns to a former release.
     pub goes_back: bool,
+    /// The release may drop any value. Otherwise it may drop only defaults.
+    pub may_drop_values: bool,
 }
 
 /// The upgrades that a preflight rehearses.

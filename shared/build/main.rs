@@ -93,6 +93,14 @@ fn configure_generator() -> tonic_prost_build::Builder {
             "#[serde(default, skip_serializing_if = \"Option::is_none\")]",
         );
     }
+    // Older members' JSON lacks these.
+    for field in [
+        ".kctl.v1.NodeView.disks",
+        ".kctl.v1.ReleaseView.size",
+        ".kctl.v1.RevisionView.pruned",
+    ] {
+        config = config.field_attribute(field, "#[serde(default)]");
+    }
     // The status has one of these for each plugin on each node, and few have facts.
     config = config.boxed(".kctl.v1.NodePluginView.facts");
     for field in TIMESTAMP_FIELDS {

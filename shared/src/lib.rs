@@ -30,7 +30,7 @@ pub use errors::{codes, fault};
 pub use identifiers::{certificate, digest, name, nonce, operation_id, signature, version};
 pub use presentation::{
     attention, blind_spots, evidence, operation_log, plural, preview, reach, rehearsal_text,
-    route_table, suggestion, word,
+    route_table, size, suggestion, word,
 };
 pub use protocol::{
     codec, convert, level, member_state, node_state, open_enum, operation, proto, saved_entities,

@@ -19,6 +19,10 @@ pub fn enter_simulation(clock: fn() -> Timestamp) {
     CLOCK.set(Some(clock));
 }
 
+pub fn is_simulated() -> bool {
+    CLOCK.get().is_some()
+}
+
 /// The simulated time; `None` outside a simulation.
 pub(crate) fn now() -> Option<Timestamp> {
     CLOCK.get().map(|clock| clock())
@@ -32,7 +36,7 @@ pub(crate) fn now() -> Option<Timestamp> {
 pub async fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    if CLOCK.get().is_some() {
+    if is_simulated() {
         return Ok(work());
     }
     tokio::task::spawn_blocking(work).await

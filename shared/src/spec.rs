@@ -15,6 +15,7 @@
 mod config_home;
 pub mod configs;
 mod desired;
+mod disk;
 mod failure;
 mod kong_facts;
 mod kong_role;
@@ -44,6 +45,7 @@ use crate::word_enum;
 
 pub use config_home::ConfigHome;
 pub use desired::{EntityTask, HoldSpec, NodeSpec, PluginSpec, SignaturePolicy};
+pub use disk::{DiskSpace, MIN_FREE_BYTES};
 pub use failure::{Failure, FailureFacts};
 pub use kong_facts::{KongFacts, KongState, LatePlane, LostPlane, PostedConfig};
 pub use kong_role::KongRole;

@@ -31,7 +31,7 @@ use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{
     Accepted, EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase,
 };
-use crate::state::{find_conflict, leftovers};
+use crate::state::{entity_queue, find_conflict, leftovers};
 
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
@@ -85,6 +85,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
 
     // A node has one entity task. An operation's task takes precedence over the search for
     // leftovers.
+    spec.task = choose_entity_task(state, group.plugins.values().rev(), node);
     if spec.task.is_none() && !group.leftovers.is_empty() {
         spec.task = leftovers::scan_task(state, &record.group, group, node);
     }
@@ -122,10 +123,7 @@ fn add_removal_of_all_plugins(
     for name in group.plugins.keys().chain(leftovers) {
         spec.plugins.insert(name.clone(), removal_spec(grant));
     }
-    spec.task = group
-        .plugins
-        .values()
-        .find_map(|plugin| entity_task(state.running_operation(plugin)?, node));
+    spec.task = choose_entity_task(state, group.plugins.values(), node);
 }
 
 /// The plugins that were removed from the group but not yet from this node, each with its grant.
@@ -157,9 +155,6 @@ fn add_plugin(
     spec: &mut NodeSpec,
 ) {
     let operation = state.running_operation(plugin);
-    if let Some(task) = operation.and_then(|operation| entity_task(operation, node)) {
-        spec.task = Some(task);
-    }
     let Some(plugin_spec) = plugin_spec(state, node, record, plugin, operation) else {
         return;
     };
@@ -171,6 +166,9 @@ fn add_plugin(
         }
         if let Some(task) = rehearsal_task(operation, node, plugin_spec.grant) {
             spec.rehearsals.insert(name.clone(), task);
+        }
+        if operation.policy.drops_values && plugin_spec.preflight.is_some() {
+            spec.may_drop_values.insert(name.clone());
         }
         let purpose = purpose_on(operation, node);
         if !purpose.is_change() {
@@ -464,6 +462,24 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
         refused: revision.applied.clone().unwrap_or_default(),
         held: group.hold.is_some() || (group.configs.in_files && state.is_held(node)),
     })
+}
+
+/// The task of the operation whose turn it is. Among equals, the first of `plugins` gets it.
+fn choose_entity_task<'a>(
+    state: &ClusterState,
+    plugins: impl Iterator<Item = &'a Plugin>,
+    node: &NodeId,
+) -> Option<EntityTask> {
+    let mut tasks = plugins.filter_map(|plugin| {
+        let operation = state.running_operation(plugin)?;
+        Some((operation, entity_task(operation, node)?))
+    });
+    let (_, task) = if entity_queue::is_ordered(state) {
+        tasks.min_by_key(|(operation, _)| entity_queue::rank(operation))?
+    } else {
+        tasks.next()?
+    };
+    Some(task)
 }
 
 /// The task to scan, delete or re-create the plugin's entities, if the node is the operation's

@@ -22,12 +22,14 @@ pub mod ephemeral;
 pub mod invariants;
 pub mod maintenance;
 pub mod members;
+pub mod pruning;
 pub mod rejections;
 pub mod sealing;
 pub mod stored;
 
 mod catalogue;
 mod entities;
+pub(crate) mod entity_queue;
 pub(crate) mod fence;
 pub mod grouping;
 pub mod history;
@@ -96,6 +98,12 @@ pub fn apply_by(
             facts,
         } => registration::register_node(state, at, node, group, nonce, boot, facts),
         Command::RegisterRelease { release } => catalogue::register_release(state, at, release),
+        Command::PruneReleases {
+            plugin,
+            releases,
+            gives_up_undo,
+            reason: _,
+        } => pruning::prune(state, &plugin, &releases, gives_up_undo),
         Command::StartOperation { operation } => lifecycle::start(state, at, *operation, &[]),
         Command::StartBatch { operations } => batch::start(state, at, operations),
         Command::Dispatch {
@@ -242,6 +250,7 @@ pub fn apply_by(
     // Ephemeral nodes come and go. If the current step of an install has lost all its nodes, give
     // it others.
     churn::refill_empty_steps(state, at);
+    entity_queue::mark_reordering(state, at, &events);
 
     // Only an accepted command moves the clock and leaves audit records.
     state.clock = at.proposed_at;

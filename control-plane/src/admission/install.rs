@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
@@ -104,6 +105,7 @@ pub(super) fn install_revision(
     operation.allow_downgrade = request.allow_downgrade;
     operation.force_config = request.force_config;
     operation.undo_to = undo_to;
+    operation.policy.drops_values = request.drop_values && state.feature_level >= Level::FIVE;
     // Classify the install, for example as a fix, which decides the limits that apply to it.
     purpose::assign(
         sources,

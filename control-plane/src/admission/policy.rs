@@ -113,6 +113,7 @@ pub(super) fn resolve(
         configs_gone: false,
         purpose: Purpose::Change,
         rehearsal_only: false,
+        drops_values: false,
         waves,
     })
 }

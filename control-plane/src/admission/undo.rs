@@ -13,10 +13,11 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::install::install_revision;
 use super::{Decision, hybrid, purpose, recognize_retry, request};
-use crate::state::history::{Revision, last_removal_with_entities};
+use crate::state::history::{Revision, find_undo_target, last_removal_with_entities};
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use crate::views::ViewSources;
@@ -38,9 +39,7 @@ fn find_revision<'a>(
             .hint("kctl plugin list")
     })?;
     let found = match to {
-        // The revision of a removal names the removed release, which is the one to bring back.
-        UNSPECIFIED if newest.is_removal() => return Ok(newest),
-        UNSPECIFIED => history.iter().rev().nth(1).ok_or_else(|| {
+        UNSPECIFIED => find_undo_target(history).ok_or_else(|| {
             let message = format!(
                 "{plugin} has no revision before {}; only a removal takes its install back",
                 newest.number
@@ -90,6 +89,18 @@ pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Resul
         &hybrid::removal_hint(&sources, &group, &plugin),
     )?;
 
+    if !state.releases.contains_key(&revision.release) {
+        let message = format!(
+            "{plugin} {} of revision {} was pruned",
+            revision.version, revision.number
+        );
+        let history = SuggestedCommand::new("plugin history")
+            .arg(&plugin)
+            .group(&group);
+        let hint =
+            format!("install it from its sources, or choose another revision for --to: {history}");
+        return Err(Fault::new(Code::ARTIFACT_NOT_FOUND, message).hint(hint));
+    }
     let install_request = to_install_request(request, revision);
     let decision = install_revision(sources, &install_request, Some(revision.number))?;
     let Decision::Start(mut operation) = decision else {
@@ -128,6 +139,7 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
         signature: String::new(),
         architectures: Vec::new(),
         rehearse: false,
+        drop_values: false,
     }
 }
 

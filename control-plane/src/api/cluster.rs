@@ -183,6 +183,7 @@ fn fill_in_member_reports(view: &mut v1::ClusterView, leader_view: &v1::ClusterV
         };
         member.artifacts_missing = seen_by_leader.artifacts_missing;
         member.feature_level = seen_by_leader.feature_level;
+        member.disk.clone_from(&seen_by_leader.disk);
         member.version.clone_from(&seen_by_leader.version);
     }
 }

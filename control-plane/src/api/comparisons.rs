@@ -41,8 +41,8 @@ use crate::access::{caller, ensure_group_allowed, ensure_own_node};
 use crate::inventory::AgentRequest;
 use crate::state::ClusterState;
 
-/// A little longer than the agent's own time limit for a comparison.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The leader waits so much longer than the agent's own time limit for a comparison.
+const TRANSFER_TIME: Duration = Duration::from_secs(5);
 /// Most nodes that are asked, one after the other, until one answers.
 const MAX_NODES_ASKED: usize = 2;
 /// Nodes that check their own declarative files at the same time.
@@ -126,6 +126,18 @@ fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupN
     Some((group.clone(), configs.newest()?.set))
 }
 
+/// The feature level that an agent needs for the question, and for which part of it. An older agent
+/// would ignore that part.
+fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
+    if !question.assumptions.is_empty() {
+        Some((Level::FIVE, "comparing with coming releases and routes"))
+    } else if question.blind {
+        Some((Level::THREE, "comparing with the role viewer"))
+    } else {
+        None
+    }
+}
+
 impl Api {
     /// Lists the nodes that can answer the question. Fails if only outdated agents could.
     fn find_nodes_to_ask(
@@ -142,17 +154,14 @@ impl Api {
                 .collect()
         });
 
-        // Agents below feature level 3 do not know `blind`, and would compare the secret values.
-        if question.blind
+        if let Some((level, purpose)) = find_required_level(question)
             && let Some(first) = candidates.first().cloned()
         {
-            self.inventory.with_fleet(|fleet| {
-                candidates.retain(|node| fleet.level(node) >= Some(Level::THREE))
-            });
+            self.inventory
+                .with_fleet(|fleet| candidates.retain(|node| fleet.level(node) >= Some(level)));
             if candidates.is_empty() {
                 let message = format!(
-                    "comparing with the role viewer needs feature level 3, but the agent of \
-                     {first} is older"
+                    "{purpose} needs feature level {level}, but the agent of {first} is older"
                 );
                 return Err(Fault::new(Code::FEATURE_LEVEL, message)
                     .hint(format!("upgrade an agent of group {group}")));
@@ -178,14 +187,17 @@ impl Api {
             Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
 
         for (position, node) in candidates.iter().enumerate().take(MAX_NODES_ASKED) {
-            match self.ask_node(node.clone(), bytes.clone()).await {
+            match self
+                .ask_node(node.clone(), bytes.clone(), question.time_limit())
+                .await
+            {
                 Ok(mut answer) => {
                     let comparison = &answer.comparison;
                     let is_valid_change =
                         comparison.problems.is_empty() && !comparison.changes.is_empty();
-                    if question.in_files && is_valid_change {
-                        let other_nodes = candidates[position + 1..].to_vec();
-                        self.add_conflicts_of_other_files(other_nodes, bytes, &mut answer)
+                    let other_nodes = candidates[position + 1..].to_vec();
+                    if question.in_files && is_valid_change && !other_nodes.is_empty() {
+                        self.add_conflicts_of_other_files(other_nodes, question, &mut answer)
                             .await?;
                     }
                     return Ok(answer);
@@ -205,12 +217,23 @@ impl Api {
     async fn add_conflicts_of_other_files(
         &self,
         nodes: Vec<NodeId>,
-        question: Bytes,
+        question: &Question,
         answer: &mut Answer,
     ) -> Result<(), Fault> {
-        let question = &question;
+        let time_limit = question.time_limit();
+        let question = Question {
+            is_validated: true,
+            ..question.clone()
+        };
+        let question = &Bytes::from(serde_json::to_vec(&question).map_err(internal)?);
         let mut answers = tokio_stream::iter(nodes)
-            .map(|node| async move { (self.ask_node(node.clone(), question.clone()).await, node) })
+            .map(|node| async move {
+                (
+                    self.ask_node(node.clone(), question.clone(), time_limit)
+                        .await,
+                    node,
+                )
+            })
             .buffered(CONCURRENT_FILE_CHECKS);
 
         while let Some((other, node)) = answers.next().await {
@@ -230,7 +253,12 @@ impl Api {
         Ok(())
     }
 
-    async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Answer, Fault> {
+    async fn ask_node(
+        &self,
+        node: NodeId,
+        question: Bytes,
+        time_limit: Duration,
+    ) -> Result<Answer, Fault> {
         let (answer, receiver) = oneshot::channel();
         let id = self.comparisons.register(PendingComparison {
             node: node.clone(),
@@ -239,7 +267,8 @@ impl Api {
         });
         self.ask_agent(&node, AgentRequest::Configs { question: id })?;
 
-        let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_TIMEOUT, receiver).await else {
+        let Ok(Ok(answer)) = tokio::time::timeout(time_limit + TRANSFER_TIME, receiver).await
+        else {
             let message = format!("the agent of node {node} did not answer");
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message).hint("kctl node list"));
         };

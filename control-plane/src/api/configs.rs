@@ -8,6 +8,7 @@
 
 mod apply;
 mod compare;
+mod forecast;
 mod undo;
 mod undo_harm;
 mod views;
@@ -43,6 +44,14 @@ impl ConfigService for Api {
         let compared = self.compare_with_kong(group, change, None).await?;
         let view = self.comparison_view(&compared, TrafficCheck::Enforce);
         Ok(Response::new(view))
+    }
+
+    async fn forecast(
+        &self,
+        request: Request<v1::ForecastRequest>,
+    ) -> Result<Response<v1::ConfigForecast>, Status> {
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(self.forecast_configs(request).await?))
     }
 
     async fn apply(

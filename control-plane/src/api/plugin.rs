@@ -209,6 +209,14 @@ impl PluginService for Api {
         }))
     }
 
+    async fn prune(
+        &self,
+        request: Request<v1::PruneRequest>,
+    ) -> Result<Response<v1::PruneResponse>, Status> {
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(self.prune_releases(&request).await?))
+    }
+
     async fn pin(
         &self,
         request: Request<v1::PinRequest>,

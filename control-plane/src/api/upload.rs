@@ -121,9 +121,11 @@ impl Api {
         let was_registered = self
             .consensus
             .with_state(|state| state.releases.contains_key(&digest));
+        let reservation = self.artifacts.reserve_for_upload(digest);
         self.artifacts.put(&digest, artifact).await?;
         let copies = self.artifacts.replicate(&digest).await?;
         self.propose(Command::RegisterRelease { release }).await?;
+        reservation.end();
         Ok(v1::UploadResponse {
             digest: digest.to_string(),
             copies: copies as u32,

@@ -3,6 +3,7 @@
 //! A member's *holdings* are its report about itself: applied index, missing artifacts, version,
 //! certificate and keys.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -30,6 +31,9 @@ use crate::state::members::MemberState;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of sending grows with the artifact's size, at this rate.
 const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
+
+/// How many missing artifacts a member names in its report.
+const MAX_NAMED_MISSING: usize = 100;
 
 async fn with_timeout<T>(
     limit: Duration,
@@ -108,6 +112,45 @@ pub(super) async fn holdings(
         .map_err(|status| Fault::from_status(&status).0)
 }
 
+pub(super) async fn find_unneeded(
+    url: &str,
+    dialer: &Dialer,
+    digests: &BTreeSet<Digest>,
+) -> Result<BTreeSet<Digest>, Fault> {
+    let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
+    let answer = with_timeout(RESPONSE_TIMEOUT, client.find_unneeded(to_message(digests))).await?;
+    parse_digests(answer.get_ref())
+}
+
+pub(super) async fn sweep(
+    url: &str,
+    dialer: &Dialer,
+    index: u64,
+    digests: &BTreeSet<Digest>,
+) -> Result<BTreeSet<Digest>, Fault> {
+    let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
+    let request = pb::SweepRequest {
+        index,
+        releases: Some(to_message(digests)),
+    };
+    let answer = with_timeout(RESPONSE_TIMEOUT, client.sweep(request)).await?;
+    parse_digests(answer.get_ref())
+}
+
+fn to_message(digests: &BTreeSet<Digest>) -> pb::Digests {
+    pb::Digests {
+        digests: digests.iter().map(Digest::to_string).collect(),
+    }
+}
+
+fn parse_digests(message: &pb::Digests) -> Result<BTreeSet<Digest>, Fault> {
+    message
+        .digests
+        .iter()
+        .map(|text| request::parse_digest(text))
+        .collect()
+}
+
 /// The keys that a member reports on to the leader.
 #[derive(Clone, Debug)]
 pub struct MemberKeys {
@@ -126,15 +169,25 @@ impl Artifacts {
             .report()
             .map(|report| (report.validity, report.failure))
             .unwrap_or_default();
+        // Read the index first: the missing artifacts may then belong to a later index, but never
+        // to an earlier one.
+        let applied_index = self.consensus.applied_index();
+        let missing = match count_missing {
+            CountMissing::Yes => self.store.list_missing(&self.consensus),
+            CountMissing::No => BTreeSet::new(),
+        };
+        let disk = kctl_net::disk::measure(&self.data_dir).unwrap_or_default();
         pb::HoldingsResponse {
-            // Read the index first: the count of missing artifacts may then belong to a later
-            // index, but never to an earlier one.
-            applied_index: self.consensus.applied_index(),
-            artifacts_missing: if count_missing == CountMissing::Yes {
-                self.store.count_missing(&self.consensus)
-            } else {
-                0
-            },
+            applied_index,
+            artifacts_missing: u32::try_from(missing.len()).unwrap_or(u32::MAX),
+            first_missing: missing
+                .iter()
+                .take(MAX_NAMED_MISSING)
+                .map(Digest::to_string)
+                .collect(),
+            data_dir: disk.directory,
+            free_bytes: disk.free_bytes,
+            total_bytes: disk.total_bytes,
             removed: false,
             epoch: self.consensus.epoch(),
             version: env!("CARGO_PKG_VERSION").into(),
@@ -179,6 +232,26 @@ impl PeerService for Artifacts {
             .pieces()
             .map(|data| Ok(pb::ArtifactChunk { data: data?.into() }));
         Ok(Response::new(Box::pin(chunks)))
+    }
+
+    async fn find_unneeded(
+        &self,
+        request: Request<pb::Digests>,
+    ) -> Result<Response<pb::Digests>, Status> {
+        let unneeded = self
+            .select_unneeded(parse_digests(request.get_ref())?)
+            .await?;
+        Ok(Response::new(to_message(&unneeded)))
+    }
+
+    async fn sweep(
+        &self,
+        request: Request<pb::SweepRequest>,
+    ) -> Result<Response<pb::Digests>, Status> {
+        let request = request.into_inner();
+        let digests = parse_digests(&request.releases.unwrap_or_default())?;
+        let remaining = self.sweep_after(request.index, digests).await?;
+        Ok(Response::new(to_message(&remaining)))
     }
 
     async fn has_artifact(

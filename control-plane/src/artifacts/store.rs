@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::saved_entities::MAX_ENCODED_BYTES;
+use tokio::sync::OwnedMutexGuard;
 
 use super::Artifacts;
 use super::sealed;
@@ -56,6 +58,8 @@ pub(crate) fn file_name(digest: &Digest, blob: &Blob) -> String {
 #[derive(Debug)]
 pub(super) struct FileStore {
     dir: PathBuf,
+    /// The releases that the present sweep may delete; see [`super::sweep`].
+    marked: Mutex<BTreeSet<Digest>>,
 }
 
 fn store_error(e: &io::Error) -> Fault {
@@ -63,7 +67,7 @@ fn store_error(e: &io::Error) -> Fault {
         Code::ARTIFACT_STORE,
         format!("cannot use the artifact store: {e}"),
     )
-    .hint("check the member's disk")
+    .hint("check the member's disk: kctl status")
 }
 
 impl FileStore {
@@ -77,6 +81,7 @@ impl FileStore {
         }
         Ok(Self {
             dir: dir.to_owned(),
+            marked: Mutex::default(),
         })
     }
 
@@ -90,14 +95,45 @@ impl FileStore {
             .any(|extension| self.path(digest, extension).exists())
     }
 
-    /// Number of artifacts that the state names and this store lacks.
-    pub(super) fn count_missing(&self, consensus: &Consensus) -> u32 {
+    /// The artifacts that the state names and this store lacks.
+    pub(super) fn list_missing(&self, consensus: &Consensus) -> BTreeSet<Digest> {
         // Release the state before checking files.
-        let referenced = consensus.with_state(|state| state.artifacts());
-        u32::try_from(referenced.iter().filter(|d| !self.has(d)).count()).unwrap_or(u32::MAX)
+        let mut referenced = consensus.with_state(|state| state.artifacts());
+        referenced.retain(|digest| !self.has(digest));
+        referenced
+    }
+
+    fn lock_marks(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
+        self.marked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn mark(&self, releases: BTreeSet<Digest>) {
+        *self.lock_marks() = releases;
+    }
+
+    fn delete_marked(&self, releases: &BTreeSet<Digest>) -> io::Result<()> {
+        for digest in releases {
+            // The lock lasts until the file is gone, so that no write counts on the file meanwhile.
+            let mut marked = self.lock_marks();
+            if marked.remove(digest) {
+                fs::remove_file(self.path(digest, RELEASE_EXTENSION))?;
+                tracing::info!(%digest, "deleted the files of a release");
+            }
+        }
+        Ok(())
+    }
+
+    /// The digests of the files with this extension.
+    fn list(&self, extension: &str) -> io::Result<BTreeSet<Digest>> {
+        let paths = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path());
+        Ok(paths
+            .filter(|path| path.extension().is_some_and(|found| found == extension))
+            .filter_map(|path| path.file_stem()?.to_str()?.parse().ok())
+            .collect())
     }
 
     fn write(&self, digest: &Digest, blob: &Blob) -> io::Result<()> {
+        self.lock_marks().remove(digest);
         if self.has(digest) {
             return Ok(());
         }
@@ -122,15 +158,10 @@ impl FileStore {
         referenced: &BTreeSet<Digest>,
         min_age: Duration,
     ) -> io::Result<()> {
-        for entry in fs::read_dir(&self.dir)?.flatten() {
-            let path = entry.path();
-            let sealed = path.extension().is_some_and(|e| e == SEALED_EXTENSION);
-            let digest = path
-                .file_stem()
-                .and_then(|s| s.to_str())
-                .and_then(|s| s.parse::<Digest>().ok());
-            let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
-            if sealed && age > min_age && digest.is_some_and(|d| !referenced.contains(&d)) {
+        for digest in self.list(SEALED_EXTENSION)?.difference(referenced) {
+            let path = self.path(digest, SEALED_EXTENSION);
+            let age = path.metadata()?.modified()?.elapsed().unwrap_or_default();
+            if age > min_age {
                 fs::remove_file(path)?;
             }
         }
@@ -225,6 +256,24 @@ impl Artifacts {
             store
                 .delete_unreferenced_sealed(&referenced, min_age)
                 .map_err(|e| store_error(&e))
+        })
+        .await
+    }
+
+    pub(super) async fn list_releases(&self) -> Result<BTreeSet<Digest>, Fault> {
+        self.run_blocking(|store| store.list(RELEASE_EXTENSION).map_err(|e| store_error(&e)))
+            .await
+    }
+
+    /// Keeps the sweep's `turn` until the work is done, even if the caller is cancelled.
+    pub(super) async fn delete_marked(
+        &self,
+        releases: BTreeSet<Digest>,
+        turn: OwnedMutexGuard<()>,
+    ) -> Result<(), Fault> {
+        self.run_blocking(move |store| {
+            let _turn = turn;
+            store.delete_marked(&releases).map_err(|e| store_error(&e))
         })
         .await
     }

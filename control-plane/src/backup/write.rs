@@ -125,10 +125,11 @@ pub fn stream(
     snapshot: StateAtIndex,
     artifacts: Artifacts,
 ) -> impl Stream<Item = Result<Bytes, Fault>> {
+    let reserved = artifacts.reserve(snapshot.state.artifacts());
     async_stream::try_stream! {
         let (mut writer, first) = Writer::begin(&snapshot, Timestamp::now())?;
         yield Bytes::from(first);
-        for digest in snapshot.state.artifacts() {
+        for &digest in reserved.iter() {
             artifacts.fetch_if_missing(&digest).await?;
             let blob = artifacts.get(&digest).await?;
             for await piece in writer.stream_artifact(digest, blob) {

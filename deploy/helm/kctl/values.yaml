@@ -35,6 +35,9 @@ existingSecrets:
 # More host names and IP addresses for the members' certificates, such as a load balancer's.
 tlsNames: []
 
+# Delete all but so many releases of each plugin. 0 keeps all.
+keepReleases: 0
+
 # Reports operations that end or stall.
 webhook:
   # An existing Secret with the key `url`. Members read it when they start.

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::change::{FlowArgs, WatchArgs};
-use super::rocks::ServerArgs;
+use super::change::{FlowArgs, RolloutArgs, WatchArgs};
+use super::plugin::LintPolicyArgs;
+use super::rocks::RocksArgs;
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -22,9 +23,14 @@ pub enum ConfigCommand {
     ///
     /// Nothing changes in Kong, except that the configurations get the tag `kctl`.
     Adopt(ConfigIdsArgs),
-    /// Show the differences between files and Kong.
+    /// Show what `apply` would change: releases, files, fields and values.
+    ///
+    /// It lints changed plugins, and validates the values with their new schemas.
     Diff(DiffArgs),
-    /// Change Kong's plugin configurations to those of files.
+    /// Change Kong's plugins and their configurations to those of files.
+    ///
+    /// It checks the whole plan first. Then it installs releases, writes configurations, and
+    /// removes plugins. Waves, bakes and probes apply to releases only.
     Apply(ApplyArgs),
     /// Print plugin configurations as a decK file.
     ///
@@ -168,6 +174,24 @@ impl FilesArgs {
     }
 }
 
+/// How the plugins of `_kctl.plugins` get onto the nodes, and off them.
+#[derive(Clone, Debug, Args)]
+pub struct FilePluginsArgs {
+    /// Also remove installed plugins that the files neither list in `_kctl.plugins` nor configure.
+    #[arg(long)]
+    pub prune_plugins: bool,
+    /// Install the files' releases even if they reject configurations that the plugins have in Kong
+    /// now.
+    #[arg(long)]
+    pub force_config: bool,
+    #[command(flatten)]
+    pub rocks: RocksArgs,
+    #[command(flatten)]
+    pub linter: LintPolicyArgs,
+    #[command(flatten)]
+    pub rollout: RolloutArgs,
+}
+
 #[derive(Clone, Debug, Args)]
 pub struct DiffArgs {
     #[command(flatten)]
@@ -175,11 +199,14 @@ pub struct DiffArgs {
     /// End with exit code 2 if there are differences.
     #[arg(long)]
     pub exit_code: bool,
-    /// Save the plan, with all secret values, for `kctl apply --plan`.
+    /// Save the plan, with its releases and all secret values, for `kctl apply --plan`.
     #[arg(long, value_name = "FILE")]
     pub plan_out: Option<PathBuf>,
+    /// Rehearse the upgrades on one node, and show how the releases differ.
+    #[arg(long, conflicts_with = "no_traffic_check")]
+    pub rehearse: bool,
     #[command(flatten)]
-    pub servers: ServerArgs,
+    pub plugins: FilePluginsArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -188,16 +215,14 @@ pub struct ApplyArgs {
     #[command(flatten)]
     pub files: FilesArgs,
     /// Apply a saved plan. An error if Kong changed since then.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["prune", "adopt", "group"])]
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with_all = ["prune", "prune_plugins", "adopt", "group", "force_config", "lock"]
+    )]
     pub plan: Option<PathBuf>,
-    /// Install the files' releases even if they reject configurations that the plugins have in Kong
-    /// now.
-    #[arg(long, conflicts_with = "plan")]
-    pub force_config: bool,
     #[command(flatten)]
-    pub servers: ServerArgs,
-    #[command(flatten)]
-    pub watch: WatchArgs,
+    pub plugins: FilePluginsArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }
@@ -207,6 +232,9 @@ pub struct ConfigExportArgs {
     /// Also print configurations that kctl does not manage.
     #[arg(long)]
     pub all: bool,
+    /// Also list the installed plugins, as `_kctl.plugins`. decK rejects such a file.
+    #[arg(long)]
+    pub with_plugins: bool,
     /// Print secret values.
     #[arg(long)]
     pub with_secrets: bool,

@@ -9,7 +9,7 @@ use kctl_shared::nginx::NginxSetting;
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use super::export::ExportArgs;
 use super::installed::{InstalledArgs, source_unless_installed};
-use super::release::{PluginDiffArgs, PromoteArgs, PullArgs};
+use super::release::{PluginDiffArgs, PromoteArgs, PruneArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
 use super::trial::TryArgs;
 use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
@@ -90,6 +90,11 @@ pub enum PluginCommand {
     Pull(PullArgs),
     /// Show the files and schema fields in which a source differs from a release of the cluster.
     Diff(Box<PluginDiffArgs>),
+    /// Delete releases from the control plane, and from later backups.
+    ///
+    /// Releases that a node, an operation or the next undo needs stay. History and audit log keep
+    /// their records. `--keep 0 --dry-run` lists all releases with their sizes.
+    Prune(PruneArgs),
     /// Remove plugins: delete their configurations, disable them, delete their files.
     Remove(RemoveArgs),
     /// Remove plugins from every node but keep their files.

@@ -1,10 +1,10 @@
-//! The arguments and help texts of `kctl plugin promote | pull | diff`.
+//! The arguments and help texts of `kctl plugin promote | pull | diff | prune`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-use super::change::{FlowArgs, RolloutArgs, TargetArgs};
+use super::change::{FlowArgs, ImmediateArgs, RolloutArgs, TargetArgs};
 use super::plugin::{LintPolicyArgs, MethodArgs, SourceArgs};
 use crate::complete;
 
@@ -84,4 +84,22 @@ pub struct PromoteArgs {
     pub rollout: RolloutArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct PruneArgs {
+    /// The release to delete; with --keep, the name of a plugin. Default with --keep: every plugin.
+    #[arg(value_name = "NAME[@VERSION]", add = complete::plugins())]
+    pub release: Option<String>,
+    /// Delete all but the N releases of each plugin that were uploaded or installed last.
+    #[arg(long, value_name = "N")]
+    pub keep: Option<u32>,
+    /// Also delete the release that the next undo would return to, as after a leaked secret.
+    #[arg(long)]
+    pub give_up_undo: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub change: ImmediateArgs,
 }

@@ -14,6 +14,7 @@ mod inline_json;
 mod plan;
 mod plugins;
 mod report;
+mod saved_plan;
 mod show;
 mod undo;
 

@@ -2,7 +2,7 @@
 
 // The verbs.
 mod bundle;
-mod diff;
+pub mod diff;
 mod enable;
 mod export;
 mod get;
@@ -16,9 +16,10 @@ mod outdated;
 mod pack;
 mod pin;
 mod promote;
+mod prune;
 mod pull;
 mod push;
-mod remove;
+pub mod remove;
 mod search;
 mod sign;
 mod trial; // `try` is a keyword.
@@ -28,10 +29,10 @@ mod versions;
 
 // Steps that several verbs share.
 mod batch;
-mod catalogue;
+pub mod catalogue;
 pub mod change;
 mod machine_kong;
-mod release;
+pub mod release;
 pub mod source;
 pub mod summary;
 
@@ -98,6 +99,7 @@ pub async fn run(
         PluginCommand::Outdated(args) => outdated::run(&ctx()?, &args).await,
         PluginCommand::Upgrade(args) => upgrade::run(&ctx()?, *args).await,
         PluginCommand::Promote(args) => promote::run(&ctx()?, *args).await,
+        PluginCommand::Prune(args) => prune::run(&ctx()?, args).await,
         PluginCommand::Pull(args) => pull::run(&ctx()?, args).await,
         PluginCommand::Diff(args) => diff::run(&ctx()?, *args).await,
         PluginCommand::Remove(args) => remove::run(&ctx()?, args.removal, args.step).await,

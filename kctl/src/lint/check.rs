@@ -122,6 +122,7 @@ pub(super) fn build_job<'a>(
     }
 
     let job = PluginJob {
+        configs: Vec::new(),
         plugin: package.plugin.to_string(),
         kong: kong.into(),
         known: kong.clone(),

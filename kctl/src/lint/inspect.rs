@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use kctl_package::LoadedPackage;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::job::{ChildMessage, Job};
@@ -89,14 +90,21 @@ pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
 
 fn inspect_for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result<Inspection> {
     let (job, files) = check::build_job(loaded, &kong.into());
-    let output = child::run(&Job::Inspect(job), &files)?;
+    Ok(run_and_parse(&Job::Inspect(job), &files)?.unwrap_or_else(Inspection::failed))
+}
+
+/// The description that the child sends, or why there is none.
+pub(super) fn run_and_parse<T: DeserializeOwned>(
+    job: &Job,
+    files: &[&[u8]],
+) -> std::io::Result<Result<T, String>> {
+    let output = child::run(job, files)?;
     for message in output.lines {
         match message {
             ChildMessage::Inspected(json) => {
-                let inspection = serde_json::from_str(&json);
-                return Ok(inspection.unwrap_or_else(|e| Inspection::failed(e.to_string())));
+                return Ok(serde_json::from_str(&json).map_err(|e| e.to_string()));
             }
-            ChildMessage::Found(failure) => return Ok(Inspection::failed(failure.message)),
+            ChildMessage::Found(failure) => return Ok(Err(failure.message)),
             _ => {}
         }
     }
@@ -104,5 +112,5 @@ fn inspect_for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result
         .death
         .map(|death| death.to_string())
         .unwrap_or_default();
-    Ok(Inspection::failed(format!("loading was stopped: {death}")))
+    Ok(Err(format!("loading was stopped: {death}")))
 }

@@ -54,7 +54,8 @@ pub fn run_job(job: &Job, bytes: &[u8], sink: LineSink) {
             name, bytes,
         ))),
         Job::Plugin(job) => plugin::check(job, split_files(job, bytes), sink),
-        Job::Inspect(job) => plugin::inspect(job, &split_files(job, bytes), &sink),
+        Job::Inspect(job) => plugin::inspect(plugin::INSPECT, job, &split_files(job, bytes), &sink),
+        Job::Validate(job) => plugin::inspect(plugin::VALUES, job, &split_files(job, bytes), &sink),
     }
 }
 

@@ -14,6 +14,8 @@ pub enum Job {
     Plugin(PluginJob),
     /// Loads handler and schema, and describes them.
     Inspect(PluginJob),
+    /// Loads the schema, and validates configurations with it.
+    Validate(PluginJob),
     /// Runs the rockspec with this file name.
     Rockspec(String),
 }
@@ -29,6 +31,8 @@ pub struct PluginJob {
     pub beside: Vec<(String, String)>,
     /// Shared dictionaries that the plugin declares.
     pub dicts: Vec<String>,
+    /// For [`Job::Validate`]: the JSON of each `config`.
+    pub configs: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,7 +55,7 @@ pub enum ChildMessage {
     Needs(String),
     /// The priority of the handler.
     Priority(Option<f64>),
-    /// The JSON of an `Inspection`.
+    /// The JSON of an `Inspection` or a `Validation`.
     Inspected(String),
     /// The values of a rockspec, or the code and message of its error.
     Rockspec(Result<RockspecGlobals, (Code, String)>),

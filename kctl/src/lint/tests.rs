@@ -33,6 +33,7 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<RawFinding> {
         size: text.len(),
     });
     let job = Job::Plugin(PluginJob {
+        configs: Vec::new(),
         plugin: "p".into(),
         kong: KongTarget::parse(kong).unwrap(),
         known: KnownKong::new(kong, Arc::default()).unwrap(),

@@ -97,6 +97,7 @@ fn member_config(directory: &Directory) -> MemberConfig {
         join_token: None,
         tls: Default::default(),
         node_tokens: Default::default(),
+        keep_releases: None,
         webhook: None,
     }
 }

@@ -77,8 +77,8 @@ pub struct Facts {
     pub database: Database,
     /// Kong's error about the file with the declarative configuration.
     pub declarative_error: Option<Failure>,
-    /// Why the disk of the prefix has no room.
-    pub disk_full: Option<String>,
+    /// Set if the disk of the prefix has little or no room.
+    pub disk_shortage: Option<Failure>,
     /// Why Kong's user cannot write the prefix.
     pub prefix_not_writable: Option<String>,
 }

@@ -87,10 +87,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
         Ok(env) => Ok(describe_prepared(env, &facts)),
         Err(failure) => Err(failure.clone()),
     });
-    let bytes_to_write = 0;
-    facts.disk_full = durable::ensure_room(&[&facts.prefix], bytes_to_write)
-        .err()
-        .map(|failure| failure.message);
+    facts.disk_shortage = durable::find_shortage(&facts.prefix);
     facts.prefix_not_writable = find_write_obstacle(&facts.prefix, &facts.processes);
 
     if let Some(env) = env

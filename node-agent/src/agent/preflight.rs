@@ -196,13 +196,15 @@ fn select_config_checks(
         let is_under_test =
             release_to_test.is_some() && release_to_test == wanted.listed.get(plugin);
         if is_under_test && !plugin_spec.force_config {
+            let goes_back = spec.purpose(plugin).goes_back();
             let check = ConfigCheck {
                 secrets: spec
                     .secrets
                     .get(plugin.as_str())
                     .cloned()
                     .unwrap_or_default(),
-                goes_back: spec.purpose(plugin).goes_back(),
+                goes_back,
+                may_drop_values: goes_back || spec.may_drop_values.contains(plugin),
             };
             checks.insert(plugin.clone(), check);
         }

@@ -14,6 +14,7 @@
 //! file.
 
 pub mod exchange;
+mod permission;
 mod question;
 mod round;
 

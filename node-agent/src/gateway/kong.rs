@@ -194,6 +194,7 @@ struct EntityState {
     posted_cache: memory_only::PostedCache,
     /// The plugins that are named in Kong's own cache of its configuration.
     config_cache: ConfigCache,
+    listings: entities::listings::Listings,
 }
 
 impl Kong {

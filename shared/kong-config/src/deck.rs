@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use self::problem::{DeckProblem, FilePosition};
-pub use self::write::{to_plugin_fields, write};
+pub use self::write::{to_plugin_fields, write, write_requirements};
 
 use self::budget::Budget;
 use self::header::Header;
@@ -44,6 +44,7 @@ use self::nested::{Entities, PluginNode};
 use self::node::Node;
 use self::problem::{DeckProblems, FILE_INVALID, FileLine};
 use crate::Entry;
+use crate::exchange::DeclaredObject;
 
 /// One file as it is on disk: YAML or JSON.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +69,10 @@ pub struct DeckContents {
     pub other_entity_counts: BTreeMap<String, usize>,
     /// The plugins that the entries need, from kctl's extension `_kctl`.
     pub plugins: Vec<PluginRequirement>,
+    /// Whether a file has `_kctl.plugins`, even if that is empty.
+    pub lists_plugins: bool,
+    /// The entities of the files that plugins can be limited to.
+    pub objects: Vec<DeclaredObject>,
 }
 
 /// A configuration and where it was found.
@@ -191,6 +196,8 @@ pub fn read(
         workspace: header.workspace.map(|(name, _)| name),
         other_entity_counts: entities.others,
         plugins: header.plugins,
+        lists_plugins: header.lists_plugins,
+        objects: entities.objects,
     })
 }
 

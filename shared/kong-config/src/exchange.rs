@@ -12,11 +12,13 @@
 //! [`answer`] computes the changes, and [`listing`] the list of all configurations.
 
 mod answer;
+mod forecast;
 mod listing;
 mod set;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -29,6 +31,7 @@ use crate::scope::Objects;
 use crate::secret::Secrets;
 
 pub use answer::compare_usable;
+pub use forecast::{Assumptions, DeclaredObject, Forecast, InheritedConfig};
 pub use set::{ConfigSet, Parents};
 
 /// What a comparison needs from Kong besides its plugin entities.
@@ -147,6 +150,12 @@ pub struct Question {
     /// agent of feature level 3.
     #[serde(default)]
     pub blind: bool,
+    /// Needs an agent of feature level 5.
+    #[serde(default)]
+    pub assumptions: Assumptions,
+    /// Another node has run Kong's validator on the request already.
+    #[serde(default)]
+    pub is_validated: bool,
 }
 
 /// Asks for all configurations in Kong.
@@ -172,6 +181,9 @@ pub struct Answer {
     /// Changes with every change of a configuration in Kong; 0 if unknown.
     #[serde(default)]
     pub digest: u64,
+    /// Empty unless the question has [`Assumptions`].
+    #[serde(default)]
+    pub forecast: Forecast,
     /// Ids of the stored entries that Kong would reject now. Only the agent needs them.
     #[serde(skip)]
     pub unusable: BTreeSet<String>,
@@ -202,6 +214,14 @@ pub enum State {
 }
 
 impl Question {
+    /// How long an agent may take to answer. Kong validates each changed entry in a request of its
+    /// own.
+    pub fn time_limit(&self) -> Duration {
+        const BASE: Duration = Duration::from_secs(55);
+        const PER_ENTRY: Duration = Duration::from_millis(100);
+        BASE + PER_ENTRY * u32::try_from(self.request.entries.len()).unwrap_or(u32::MAX)
+    }
+
     /// What the agent must fetch from Kong to answer.
     pub fn needs(&self) -> RequiredData {
         let mut needs: RequiredData = self
@@ -211,6 +231,9 @@ impl Question {
             .chain(&self.request.entries)
             .collect();
         needs.plugins.extend(self.secrets.keys().cloned());
+        needs
+            .plugins
+            .extend(self.assumptions.schemas.keys().cloned());
 
         // Consumers are also named by an earlier revision, and by the request of a listing.
         if let Some(parents) = &self.request.parents {

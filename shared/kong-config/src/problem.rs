@@ -41,7 +41,7 @@ const ORDER: &[Code] = &[
 ];
 
 impl EntryProblem {
-    pub(crate) fn new(code: Code, entry: usize, field: &str, message: String) -> Self {
+    pub fn new(code: Code, entry: usize, field: &str, message: String) -> Self {
         Self {
             code,
             entry,

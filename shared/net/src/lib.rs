@@ -6,13 +6,14 @@
 //! - [`endpoint`]: which addresses may be bound or dialled.
 //! - [`http`]: HTTP clients, for Kong's Admin API and for downloads.
 //! - [`cookies`]: the cookies of a browser's request.
-//! - [`file`]: atomic writes.
+//! - [`file`], [`disk`]: atomic writes; free space.
 //! - [`blob`]: artifacts in transit, in memory or in a file.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
 
 pub mod blob;
 pub mod cookies;
 pub mod daemon;
+pub mod disk;
 pub mod endpoint;
 pub mod file;
 pub mod http;

@@ -100,6 +100,18 @@ impl LockedRock {
 }
 
 impl Lock {
+    /// Adds the entries of `other` that this lock lacks.
+    pub fn merge(&mut self, other: Self) {
+        fn add_new<T: PartialEq>(known: &mut Vec<T>, mut new: Vec<T>) {
+            new.retain(|entry| !known.contains(entry));
+            known.append(&mut new);
+        }
+        add_new(&mut self.requested, other.requested);
+        add_new(&mut self.rocks, other.rocks);
+        add_new(&mut self.downloads, other.downloads);
+        self.provided.extend(other.provided);
+    }
+
     /// # Errors
     /// Why the text is no lock.
     pub fn parse(text: &str) -> Result<Self, String> {

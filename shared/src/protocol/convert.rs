@@ -28,9 +28,9 @@ use crate::name::PluginName;
 use crate::nginx::NginxSetting;
 use crate::proto::agent as pb;
 use crate::spec::{
-    Entity, EntityReport, EntityTask, Failure, FailureFacts, FoundPlugin, Grant, HoldSpec,
-    KongFacts, LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig,
-    Purpose, ReleaseRef, Runtime, SignaturePolicy,
+    DiskSpace, Entity, EntityReport, EntityTask, Failure, FailureFacts, FoundPlugin, Grant,
+    HoldSpec, KongFacts, LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus,
+    PostedConfig, Purpose, ReleaseRef, Runtime, SignaturePolicy,
 };
 use crate::time::Timestamp;
 
@@ -145,7 +145,7 @@ impl Wire<pb::NginxSetting> for NginxSetting {
 message! {
     NodeSpec {
         plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released,
-        purposes, finishing, rehearsals,
+        purposes, finishing, rehearsals, may_drop_values,
     }
     to_wire(spec) {
         hash: spec.hash(),
@@ -228,6 +228,7 @@ message!(ConfigTask {
 message! {
     NodeStatus {
         observed_generation, spec_hash, kong, task, found, drained, configures, configs, traffic,
+        disks,
     }
     to_wire(status) {
         plugins: status.plugins.to_wire(),
@@ -242,6 +243,12 @@ message! {
         shipped: Arc::default(),
     }
 }
+
+message!(DiskSpace {
+    directory,
+    free_bytes,
+    total_bytes
+});
 
 fn condition_to_wire(condition: &Failure) -> pb::Condition {
     pb::Condition {

@@ -70,6 +70,10 @@ pub struct NodeSpec {
     /// only with a new grant.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rehearsals: BTreeMap<PluginName, RehearsalTask>,
+    /// Plugins whose new release may drop any value that it has no field for. Not hashed; a plugin
+    /// is added with the grant of its preflight.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub may_drop_values: BTreeSet<PluginName>,
 }
 
 /// Who may sign releases, and the signatures of those that the spec names.
@@ -133,6 +137,7 @@ impl NodeSpec {
             watch: Default::default(),
             released: false,
             purposes: BTreeMap::new(),
+            may_drop_values: BTreeSet::new(),
             finishing: BTreeMap::new(),
             rehearsals: BTreeMap::new(),
         }

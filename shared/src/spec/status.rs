@@ -13,7 +13,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EntityTask, Failure, Grant, KongFacts, KongLibraries, LatePlane, ReleaseRef, Stage, StepWord,
+    DiskSpace, EntityTask, Failure, Grant, KongFacts, KongLibraries, LatePlane, ReleaseRef, Stage,
+    StepWord,
 };
 use crate::codes::Code;
 use crate::configs::ConfigReport;
@@ -51,6 +52,9 @@ pub struct NodeStatus {
     /// `None` from agents of older versions.
     #[serde(default)]
     pub traffic: Option<TrafficReport>,
+    /// The file systems that the agent and Kong write to.
+    #[serde(default)]
+    pub disks: Vec<DiskSpace>,
     /// The Lua libraries that come with Kong. Set only inside the agent, which sends them once with
     /// a heartbeat instead of with every status.
     #[serde(skip)]

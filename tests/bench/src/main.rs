@@ -23,8 +23,8 @@ use kctl_tests::cluster::use_kctl_binary;
 use crate::harness::report::Report;
 use crate::harness::{RealKong, commands, machine};
 use crate::parts::{
-    agent, configs, dashboard, fanout, local, memory, plan, rehearsal, resolve, rollout, start,
-    throws, traffic, unpack, writes,
+    agent, configs, dashboard, declarative, fanout, local, memory, plan, rehearsal, resolve,
+    rollout, start, throws, traffic, unpack, writes,
 };
 
 /// The allocator of kctl, for the parts that call its libraries in this process.
@@ -54,6 +54,9 @@ enum Part {
     Start,
     /// Comparison of thousands of plugin configurations with Kong's. Needs a real Kong.
     Configs,
+    /// Changes on a Kong without a database, with 500 and 5,000 routes, compared with Kong's own
+    /// loading of the file. Needs a real Kong.
+    Declarative,
     /// Resolving a plugin from a rocks server as large as the public one, compared with
     /// `luarocks install`.
     Resolve,
@@ -80,12 +83,12 @@ struct Args {
     /// program.
     #[arg(long, value_name = "PATH")]
     kctl: Option<PathBuf>,
-    /// A real Kong for agent, rollout, rehearsal, local, throws, traffic, start and configs; the
-    /// stand-in by default.
+    /// A real Kong for agent, rollout, rehearsal, local, throws, traffic, start, configs and
+    /// declarative; the stand-in by default.
     #[arg(long, value_name = "PATH")]
     kong: Option<PathBuf>,
-    /// Postgres server for rollout, rehearsal, local, throws, traffic and configs with a real Kong,
-    /// such as postgres://kong:kong@127.0.0.1:5432.
+    /// Postgres server for rollout, rehearsal, local, throws, traffic, configs and declarative with
+    /// a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
     /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and
@@ -209,6 +212,7 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
         Part::Traffic => traffic::run(report, real_kong),
         Part::Start => start::run(report, kong, rounds_or(10)),
         Part::Configs => configs::run(report, real_kong, rounds_or(3)),
+        Part::Declarative => declarative::run(report, real_kong, rounds_or(3)),
         Part::Resolve => resolve::run(report, rounds_or(10)),
         Part::Unpack => unpack::run(report, rounds_or(20)),
         Part::Plan => plan::run(report, rounds_or(20), args.nodes),

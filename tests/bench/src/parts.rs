@@ -5,6 +5,7 @@
 pub mod agent;
 pub mod configs;
 pub mod dashboard;
+pub mod declarative;
 pub mod fanout;
 pub mod local;
 pub mod memory;

@@ -4,3 +4,4 @@
 mod audit;
 mod grpc;
 mod membership;
+mod storage;

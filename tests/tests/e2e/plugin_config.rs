@@ -6,6 +6,7 @@
 
 mod declarative;
 mod other_tools;
+mod plans;
 
 use std::path::{Path, PathBuf};
 

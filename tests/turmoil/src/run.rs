@@ -271,6 +271,7 @@ fn member_config(id: u64, data_dir: PathBuf) -> MemberConfig {
         sealing_key_file: None,
         join: None,
         node_tokens: Default::default(),
+        keep_releases: None,
         webhook: None,
     }
 }

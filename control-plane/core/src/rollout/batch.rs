@@ -12,9 +12,9 @@ use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::Failure;
 
 use super::{PlanningRound, WaitingOn, runbook};
-use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{Operation, Phase, Step, StepKind};
+use crate::state::{batch, entity_queue};
 
 /// Rolls the operation back if another one of its batch does, whatever it waits for.
 pub(crate) fn plan_rollback_with_sibling(round: &PlanningRound<'_>) -> Option<Command> {
@@ -81,8 +81,10 @@ pub(crate) fn check_siblings_caught_up(
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
         .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
-        // Such a sibling may be waiting for this operation, so waiting for it could deadlock.
-        .filter(|other| !is_queued_for_applier(round, other))
+        // In an unordered queue, such a sibling may be waiting for this operation.
+        .filter(|other| {
+            entity_queue::is_ordered(round.state) || !is_queued_for_applier(round, other)
+        })
         .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
         "nodes reload once for this operation and the one for {}, \

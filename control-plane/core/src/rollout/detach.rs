@@ -179,10 +179,15 @@ fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -
 
 fn describe_declaration(round: &PlanningRound<'_>, node: &NodeId) -> String {
     let plugin = round.operation.plugin.as_str();
+    let usual_advice = if round.state.has_configs_in_files(&round.operation.group) {
+        "kctl deletes its own entries there, and waits for you to remove any other"
+    } else {
+        "remove it there; kctl then continues"
+    };
     let advice = round
         .current_report(node)
         .and_then(|report| report.status.kong.posted.as_ref()?.advice.get(plugin))
-        .map_or("remove it there; kctl then continues", String::as_str);
+        .map_or(usual_advice, String::as_str);
     format!("the declarative configuration of {node} still has {plugin}: {advice}")
 }
 
@@ -259,10 +264,14 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         }
         return Some(round.pause_command(cause, None));
     }
-    let summary = format!(
-        "{} deleted, 0 references left (checked twice)",
-        operation.entities.len()
-    );
+    // Entries of declarative files are not recorded, so their number is unknown here.
+    let deleted = match operation.entities.len() {
+        0 if round.state.has_configs_in_files(&operation.group) => {
+            "taken out of the declarative files".to_owned()
+        }
+        count => format!("{count} deleted"),
+    };
+    let summary = format!("{deleted}, 0 references left (checked twice)");
     Some(end_step_command(round, summary))
 }
 

@@ -291,6 +291,9 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
                 .iter()
                 .any(|existing| existing.request == revision.request)
         }
+        Command::PruneReleases { releases, .. } => !releases
+            .keys()
+            .any(|digest| state.releases.contains_key(digest)),
         Command::AdmitMember { id, .. } => state.members.contains_key(id),
         Command::DismissMember { id, .. } => state
             .members
@@ -362,6 +365,24 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
             },
             format!("{} {}", release.version, release.digest),
         ),
+        Command::PruneReleases {
+            plugin,
+            releases,
+            reason,
+            ..
+        } => AuditDraft::new(
+            "release.prune",
+            Subject {
+                plugin: plugin.to_string(),
+                ..Subject::default()
+            },
+            join_with_commas(
+                releases
+                    .iter()
+                    .map(|(digest, version)| format!("{version} {digest}")),
+            ),
+        )
+        .with_reason(reason),
         Command::StartOperation { operation } => describe_start(operation),
         // Never reached: `draft_records` handles a batch itself, and `ChangeEphemeral` is churn.
         Command::StartBatch { .. } | Command::ChangeEphemeral { .. } => AuditDraft::default(),

@@ -178,7 +178,7 @@ pub(super) fn register_release(
             Code::TOO_MANY_RELEASES,
             format!("the catalogue already holds {MAX_RELEASES} releases, the maximum"),
         )
-        .hint("remove plugins that are not used any more"));
+        .hint("kctl plugin prune --keep 5"));
     }
 
     let event = Event::ReleaseRegistered {

@@ -88,3 +88,13 @@ pub fn last_removal_with_entities<'a>(
         .last()
         .filter(|revision| revision.is_removal() && !revision.entities.is_empty())
 }
+
+/// The revision that an undo restores by default. That of a removal names the removed release,
+/// which is the one to bring back.
+pub fn find_undo_target(history: &[Revision]) -> Option<&Revision> {
+    match history {
+        [.., newest] if newest.is_removal() => Some(newest),
+        [.., former, _] => Some(former),
+        _ => None,
+    }
+}

@@ -74,7 +74,9 @@ impl Command {
             Self::ChangeNode { change, .. } => level_of_node_change(change),
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
-            Self::AssignRehearsal { .. } | Self::ConcludeRehearsal { .. } => Level::FIVE,
+            Self::AssignRehearsal { .. }
+            | Self::ConcludeRehearsal { .. }
+            | Self::PruneReleases { .. } => Level::FIVE,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
             Self::AdvanceCursor {
                 checked: Some(_), ..
@@ -138,7 +140,7 @@ fn level_of_operation(operation: &Operation) -> Level {
     let involves_rehearsal = operation.rehearsal.is_some()
         || policy.rehearsal_only
         || policy.accept.contains(&Accepted::Open);
-    if !policy.purpose.is_change() || involves_rehearsal {
+    if !policy.purpose.is_change() || involves_rehearsal || policy.drops_values {
         Level::FIVE
     } else if !policy.accept.is_empty() || policy.configs_gone || is_watched_removal {
         Level::FOUR

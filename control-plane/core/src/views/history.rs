@@ -5,6 +5,7 @@ use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
 use super::ViewSources;
+use crate::state::ClusterState;
 use crate::state::history::Revision;
 
 impl ViewSources<'_> {
@@ -18,12 +19,17 @@ impl ViewSources<'_> {
         revisions
             .into_iter()
             .flatten()
-            .map(|revision| revision_view(group, plugin, revision))
+            .map(|revision| revision_view(self.state, group, plugin, revision))
             .collect()
     }
 }
 
-fn revision_view(group: &GroupName, plugin: &PluginName, revision: &Revision) -> v1::RevisionView {
+fn revision_view(
+    state: &ClusterState,
+    group: &GroupName,
+    plugin: &PluginName,
+    revision: &Revision,
+) -> v1::RevisionView {
     let what = if revision.undo_to.is_some() {
         "undo"
     } else {
@@ -42,6 +48,7 @@ fn revision_view(group: &GroupName, plugin: &PluginName, revision: &Revision) ->
         operation: revision.operation.to_string(),
         reason: revision.reason.clone(),
         undo_to: revision.undo_to.unwrap_or_default(),
+        pruned: !state.releases.contains_key(&revision.release),
         entities: u32::try_from(revision.entities.len()).unwrap_or(u32::MAX),
     }
 }

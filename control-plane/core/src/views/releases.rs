@@ -12,12 +12,6 @@ use crate::state::model::Release;
 impl ViewSources<'_> {
     /// Releases of the plugin, oldest first.
     pub fn releases(&self, plugin: &PluginName) -> Vec<v1::ReleaseView> {
-        let accepted_keys = self
-            .state
-            .groups
-            .values()
-            .flat_map(|group| group.signers.iter().cloned())
-            .collect();
         let mut releases: Vec<_> = self
             .state
             .releases
@@ -27,8 +21,18 @@ impl ViewSources<'_> {
         releases.sort_by_key(|release| release.registered_at);
         releases
             .into_iter()
-            .map(|release| release_view(release, &accepted_keys))
+            .map(|release| self.release(release))
             .collect()
+    }
+
+    pub fn release(&self, release: &Release) -> v1::ReleaseView {
+        let accepted_keys = self
+            .state
+            .groups
+            .values()
+            .flat_map(|group| group.signers.iter().cloned())
+            .collect();
+        release_view(release, &accepted_keys)
     }
 }
 
@@ -43,6 +47,7 @@ fn release_view(release: &Release, accepted_keys: &BTreeSet<String>) -> v1::Rele
         plugin: plugin.to_string(),
         version: release.version.clone(),
         digest: digest.to_string(),
+        size: release.size(),
         signatures,
     }
 }

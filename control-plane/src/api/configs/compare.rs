@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Comparison;
-use kctl_kong_config::exchange::{self, Answer, ConfigSet, Listing, Question};
+use kctl_kong_config::exchange::{self, Answer, Assumptions, ConfigSet, Listing, Question};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
@@ -54,6 +54,21 @@ impl ComparedRequest {
         let changes = &self.answer.comparison.changes;
         let masked_changes: Vec<_> = changes.iter().map(change_view).collect();
         self.hash(&masked_changes)
+    }
+
+    /// Like [`Self::masked_fingerprint`], but without the ids, which follow from those of routes
+    /// that may not exist yet.
+    pub fn fingerprint_without_ids(&self) -> String {
+        let changes = self
+            .answer
+            .comparison
+            .changes
+            .iter()
+            .map(|change| v1::ConfigChange {
+                id: String::new(),
+                ..change_view(change)
+            });
+        self.hash(&Vec::from_iter(changes))
     }
 
     fn hash(&self, content: &impl serde::Serialize) -> String {
@@ -107,10 +122,22 @@ impl Api {
         request: exchange::Request,
         list: Option<Listing>,
     ) -> Result<ComparedRequest, Fault> {
+        self.compare_assuming(group, request, list, Assumptions::default())
+            .await
+    }
+
+    pub(super) async fn compare_assuming(
+        &self,
+        group: GroupName,
+        request: exchange::Request,
+        list: Option<Listing>,
+        assumptions: Assumptions,
+    ) -> Result<ComparedRequest, Fault> {
         let plugins: BTreeSet<String> = request
             .entries
             .iter()
             .map(|entry| entry.name.clone())
+            .filter(|plugin| !assumptions.schemas.contains_key(plugin))
             .collect();
         let (is_read_only, in_files) = self.publisher.view(|sources| {
             admission::configs::ensure_loaded_everywhere(sources, &group, &plugins)?;
@@ -128,7 +155,8 @@ impl Api {
         let stored = self.load_current_set(&group, newest.as_ref()).await?;
 
         // A blind comparison ignores secret values, so that a viewer cannot test guesses of them.
-        let blind = !can_read_secrets() && !request.entries.is_empty();
+        let could_guess = !request.entries.is_empty() || !assumptions.is_empty();
+        let blind = could_guess && !can_read_secrets();
         let question = Question {
             stored,
             request,
@@ -137,6 +165,8 @@ impl Api {
             only_shown: is_read_only,
             in_files,
             blind,
+            assumptions,
+            is_validated: false,
         };
         let base = newest.map_or(0, |revision| revision.number);
         if question.list.is_none() {

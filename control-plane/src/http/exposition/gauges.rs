@@ -53,6 +53,7 @@ impl Collector for Scrape {
         self.encode_cluster_conditions(out)?;
         self.encode_problems(out)?;
         self.encode_expiries(out)?;
+        self.encode_disks(out)?;
         self.encode_plugins(out)?;
         self.encode_operations_by_phase(out)?;
         self.encode_stalls(out)?;
@@ -169,6 +170,51 @@ impl Scrape {
             }
         }
         metric.encode(out)
+    }
+
+    fn encode_disks(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut disks = Vec::new();
+        for member in self
+            .view
+            .cluster
+            .iter()
+            .flat_map(|cluster| &cluster.members)
+        {
+            disks.extend(
+                member
+                    .disk
+                    .iter()
+                    .map(|disk| ("member", member.id.to_string(), disk)),
+            );
+        }
+        if self.per_node {
+            for node in &self.view.nodes {
+                disks.extend(
+                    node.disks
+                        .iter()
+                        .map(|disk| ("node", node.id.clone(), disk)),
+                );
+            }
+        }
+
+        let label_names = ["kind", "machine", "directory"];
+        let mut free = Metric::gauge(
+            "kctl_disk_free_bytes",
+            "Free space of a file system that kctl or Kong writes to.",
+            label_names,
+        );
+        let mut size = Metric::gauge(
+            "kctl_disk_size_bytes",
+            "Size of that file system.",
+            label_names,
+        );
+        for (kind, machine, disk) in &disks {
+            let labels: [&str; 3] = [kind, machine, &disk.directory];
+            free.push(labels, disk.free_bytes);
+            size.push(labels, disk.total_bytes);
+        }
+        free.encode(out)?;
+        size.encode(out)
     }
 
     fn encode_plugins(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -14,6 +14,9 @@
 # IPv4 and IPv6, as far as the pod has them.
 listen = { grpc = "[::]:7101", http = "[::]:7102", raft = "[::]:7103" }
 sealing_key_file = "/etc/kctl/secrets/sealing.key"
+{{- with .Values.keepReleases }}
+keep_releases = {{ int . }}
+{{- end }}
 
 [tls]
 ca_file = "/etc/kctl/secrets/ca.crt"

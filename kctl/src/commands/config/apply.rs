@@ -1,81 +1,249 @@
-//! `kctl apply`: makes Kong's plugin configurations match decK files or a saved plan.
+//! `kctl apply`: makes a group's plugins and their configurations match decK files or a saved plan.
 //!
-//! If the files ask for plugins that the group lacks, it installs those first. Their configurations
-//! cannot be compared before that, because no node has their schemas.
+//! It makes the whole [`plan`] first. Then it installs releases, writes configurations, and removes
+//! plugins. In that order, a plugin that replaces another works before the other goes.
 //!
 //! If the configurations have problems, printing the report fails the command. Its last line,
 //! `Files::outcome`, tells the user what was changed up to then.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use kctl_control_plane::state::batch::MAX_BATCH;
+use kctl_kong_config::compare::Action;
 use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::ConfigsRequest;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{RemoveBatchRequest, RolloutPolicy};
 use kctl_source::Request;
 
-use super::change::{compare, compare_for_change, confirm, confirm_and_apply};
+use super::change::{compare, confirm, confirm_and_apply};
 use super::files::Files;
-use super::plan;
-use super::plugins::{self, Install};
+use super::plan::releases::build_removal;
+use super::plan::{self, Plan, Timing};
+use super::plugins::PluginChanges;
 use super::report::{self, DiffOutput, print_error_for_scripts};
-use crate::cli::{ApplyArgs, FilesArgs, FlowArgs, InstallArgs};
+use super::saved_plan;
+use crate::cli::{ApplyArgs, FilesArgs, FlowArgs, InstallArgs, ProgressStyle, TargetArgs};
 use crate::command_context::CommandContext;
-use crate::commands::plugin::install;
+use crate::commands::plugin::change::choose_request_id;
+use crate::commands::plugin::{install, remove};
 use crate::fail::Outcome;
 use crate::progress::show_warnings;
 
 pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
-    print_error_for_scripts(ctx, apply_files(ctx, args).await)
+    let outcome = match &args.plan {
+        Some(path) => apply_saved_plan(ctx, path, &args).await,
+        None => apply_files(ctx, &args).await,
+    };
+    print_error_for_scripts(ctx, outcome)
 }
 
-async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
-    if let Some(path) = &args.plan {
-        let plan = plan::load(path)?;
-        // A plan needs no files. This only says which values the report must mask.
-        let files = Files {
-            env_values: plan.env_values,
-            show_env_values: args.files.show_env_values,
-            outcome: report::UNCHANGED,
-            ..Files::default()
-        };
-        return confirm_and_apply(
-            ctx,
-            plan.request,
-            Some(&files),
-            &args.flow,
-            args.watch,
-            Some(plan.fingerprint),
-        )
-        .await;
-    }
-
+async fn apply_files(ctx: &CommandContext, args: &ApplyArgs) -> Outcome {
     let mut files = Files::read(ctx, &args.files)?;
-    let (installs, resolved) = plugins::resolve_missing(ctx, &files, &args.servers).await?;
-    if !installs.is_empty() {
-        // Show the installs together with the changes that can be compared already, and ask.
-        let (comparable_files, deferred_count) =
-            defer_configs_of_installs(ctx, &files, &installs).await?;
-        let comparison = compare_for_change(ctx, &comparable_files.request, args.watch).await?;
-        let report = DiffOutput {
-            installs,
-            after_installs: deferred_count,
-            ..DiffOutput::new(comparison, Some(&comparable_files))
-        };
-        show_warnings(args.flow.progress, &report.warnings);
-        if args.flow.dry_run || !report.problems.is_empty() {
-            return report.print(ctx);
-        }
-        confirm(&report, &args.flow)?;
-        plugins::install(ctx, &files, &report.installs, resolved, &args).await?;
-        files.outcome = report::ONLY_INSTALLED;
+    let mut changes = PluginChanges::find(ctx, &mut files, &args.plugins, &args.flow).await?;
+    if changes.is_empty() {
+        return apply_only_configs(ctx, &files, &changes, args, None).await;
+    }
+    let plan = plan::make(ctx, &files, &mut changes, Timing::Now).await?;
+    execute(ctx, files, changes, plan, args).await
+}
+
+async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -> Outcome {
+    let saved = saved_plan::load(path)?;
+    let files = Files {
+        request: saved.request.clone(),
+        env_values: saved.env_values.clone(),
+        show_env_values: args.files.show_env_values,
+        outcome: report::UNCHANGED,
+        ..Files::default()
+    };
+    let mut changes = PluginChanges::none(ctx, &files, &args.plugins, &args.flow).await?;
+    saved.restore(&mut changes)?;
+    if !saved.is_forecast() {
+        return apply_only_configs(ctx, &files, &changes, args, Some(saved.fingerprint)).await;
     }
 
+    let plan = plan::make(ctx, &files, &mut changes, Timing::Now).await?;
+    if plan.report.problems.is_empty() && plan.fingerprint != saved.fingerprint {
+        return Err(saved_plan::outdated("Kong or its configurations").into());
+    }
+    execute(ctx, files, changes, plan, args).await
+}
+
+async fn apply_only_configs(
+    ctx: &CommandContext,
+    files: &Files,
+    changes: &PluginChanges,
+    args: &ApplyArgs,
+    fingerprint: Option<String>,
+) -> Outcome {
+    show_warnings(args.flow.progress, &changes.warnings);
+    let watch = args.plugins.rollout.watch;
+    let plain_policy = RolloutPolicy {
+        no_traffic_check: watch.no_traffic_check,
+        ..RolloutPolicy::default()
+    };
+    if changes.options.request.policy != Some(plain_policy) {
+        let warning = "no release changes, so the options of the rollout have no effect";
+        show_warnings(args.flow.progress, [&warning.to_owned()]);
+    }
+    let lock = if args.flow.dry_run {
+        None
+    } else {
+        changes.lock.as_ref()
+    };
+    lock.map_or(Ok(()), |lock| lock.ensure_writable())?;
+    write_configs(ctx, files, &args.flow, args, fingerprint).await?;
+    lock.map_or(Ok(()), |lock| lock.save())
+}
+
+async fn write_configs(
+    ctx: &CommandContext,
+    files: &Files,
+    flow: &FlowArgs,
+    args: &ApplyArgs,
+    fingerprint: Option<String>,
+) -> Outcome {
+    // Files with only plugins also suit a group whose configurations kctl may not write.
+    if files.lists_plugins && files.request.configs.is_empty() && !files.request.prune {
+        return DiffOutput::new(Default::default(), Some(files)).print(ctx);
+    }
+    let watch = args.plugins.rollout.watch;
     confirm_and_apply(
         ctx,
         files.request.clone(),
-        Some(&files),
-        &args.flow,
-        args.watch,
-        None,
+        Some(files),
+        flow,
+        watch,
+        fingerprint,
     )
     .await
+}
+
+async fn execute(
+    ctx: &CommandContext,
+    mut files: Files,
+    mut changes: PluginChanges,
+    plan: Plan,
+    args: &ApplyArgs,
+) -> Outcome {
+    let report = &plan.report;
+    show_warnings(args.flow.progress, &report.warnings);
+    if args.flow.dry_run || !report.problems.is_empty() {
+        return report.print(ctx);
+    }
+    ensure_can_finish(&changes, &plan, &args.flow)?;
+    confirm(report, &args.flow)?;
+    if args.flow.yes
+        && matches!(
+            args.flow.progress,
+            ProgressStyle::Auto | ProgressStyle::Plain
+        )
+    {
+        eprint!("{}", report.render());
+    }
+
+    let mut lock = changes.lock.take();
+    for plugins in changes.installs.chunks(MAX_BATCH) {
+        install::roll_out_checked(ctx, plugins, lock.take(), &changes.fresh_options()).await?;
+        files.outcome = report::ONLY_INSTALLED;
+    }
+    lock.map_or(Ok(()), |lock| lock.save())?;
+
+    if !plan.is_read_only {
+        let is_reviewed = !args.flow.yes || args.plan.is_some();
+        let fingerprint = if is_reviewed {
+            compare_with_plan(ctx, &files, report).await?
+        } else {
+            None
+        };
+        if args.plan.is_some() && fingerprint.is_none() && report.after_installs == 0 {
+            return Err(saved_plan::outdated(
+                "the plugins are installed, but their configurations in Kong",
+            )
+            .into());
+        }
+        let flow = FlowArgs {
+            // Ask again only about changes that the plan did not show.
+            yes: args.flow.yes || fingerprint.is_some(),
+            detach: args.flow.detach && changes.removals.is_empty(),
+            ..args.flow.clone()
+        };
+        write_configs(ctx, &files, &flow, args, fingerprint).await?;
+    }
+    remove_plugins(ctx, &changes, args).await
+}
+
+/// Finds what would otherwise stop the command only after its installs.
+fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
+    choose_request_id(&flow.request_id)?;
+    if plan.is_read_only && (!plan.report.changes.is_empty() || plan.report.after_installs > 0) {
+        let group = &changes.options.request.group;
+        let message = format!(
+            "the nodes of group {group} have no database, and kctl may not write their configuration"
+        );
+        let hint = format!(
+            "leave the configurations out, or let kctl edit their files: kctl group set {group} --own-config"
+        );
+        return Err(Fault::new(Code::CONFIG_UNSUPPORTED, message)
+            .hint(hint)
+            .into());
+    }
+    changes
+        .lock
+        .as_ref()
+        .map_or(Ok(()), |lock| lock.ensure_writable())
+}
+
+/// Compares again, because a rollout can take hours. Returns the fingerprint if the plan covers all
+/// changes.
+async fn compare_with_plan(
+    ctx: &CommandContext,
+    files: &Files,
+    planned: &DiffOutput,
+) -> Outcome<Option<String>> {
+    let now = DiffOutput::new(compare(ctx, &files.request).await?, Some(files));
+    let shown: BTreeSet<_> = planned
+        .changes
+        .iter()
+        .map(|change| (&change.action, &change.id))
+        .collect();
+    let is_covered = now.changes.iter().all(|change| {
+        // A field that returns with a release brings its former value back, which the files then reset.
+        let follows_from_release = change.action == Action::Update
+            && planned
+                .installs
+                .iter()
+                .any(|install| install.plugin == change.plugin && !install.fields.is_empty());
+        follows_from_release || shown.contains(&(&change.action, &change.id))
+    });
+    Ok(is_covered.then_some(now.fingerprint))
+}
+
+async fn remove_plugins(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    args: &ApplyArgs,
+) -> Outcome {
+    let group = &changes.options.request.group;
+    let target = TargetArgs {
+        all_nodes: true,
+        local: false,
+        nodes: Vec::new(),
+        group: (group != "default").then(|| group.clone()),
+    };
+    for names in changes.removals.chunks(MAX_BATCH) {
+        let request = RemoveBatchRequest {
+            request_id: choose_request_id(&None)?,
+            removals: names
+                .iter()
+                .map(|name| build_removal(changes, name))
+                .collect(),
+            dry_run: false,
+        };
+        remove::remove_batch(ctx, request, &target, &args.flow).await?;
+    }
+    Ok(())
 }
 
 /// `kctl plugin install --config`: applies the files once every node has the plugin.
@@ -91,7 +259,7 @@ pub async fn install_and_apply(
         ctx,
         &FilesArgs::with_defaults(&args.config, args.target.group.as_deref()),
     )?;
-    check_before_install(ctx, &files).await?;
+    plan::check_without_schemas(ctx, &files, Timing::Now).await?;
 
     // The request id and the timeout belong to the install, and no second question follows it.
     let flow = FlowArgs {
@@ -112,49 +280,4 @@ pub async fn install_and_apply(
         ..files
     };
     confirm_and_apply(ctx, files.request.clone(), Some(&files), &flow, watch, None).await
-}
-
-/// Checks the configurations that have to wait for `installs`. Returns the files without these
-/// configurations, and how many they are.
-pub async fn defer_configs_of_installs(
-    ctx: &CommandContext,
-    files: &Files,
-    installs: &[Install],
-) -> Outcome<(Files, usize)> {
-    let needs_install = |plugin: &str| installs.iter().any(|install| install.plugin == plugin);
-    let deferred_files = files.filter_by_plugin(needs_install);
-    check_before_install(ctx, &deferred_files).await?;
-    Ok((
-        files.filter_by_plugin(|plugin| !needs_install(plugin)),
-        deferred_files.request.configs.len(),
-    ))
-}
-
-/// Checks configurations of plugins that are not installed yet, as far as that is possible without
-/// their schemas.
-async fn check_before_install(ctx: &CommandContext, files: &Files) -> Outcome {
-    const CHECKABLE_WITHOUT_SCHEMA: [Code; 5] = [
-        Code::CONFIG_REFERENCE_UNKNOWN,
-        Code::CONFIG_REFERENCE_AMBIGUOUS,
-        Code::CONFIG_ID_INVALID,
-        Code::CONFIG_INSTANCE_NAME_INVALID,
-        Code::CONFIG_TAG_INVALID,
-    ];
-    if files.request.configs.is_empty() {
-        return Ok(());
-    }
-    // These files may be only a part of the request, so what they lack is not to be deleted.
-    let request = ConfigsRequest {
-        prune: false,
-        ..files.request.clone()
-    };
-    let mut report = DiffOutput::new(compare(ctx, &request).await?, Some(files));
-    report
-        .problems
-        .retain(|problem| CHECKABLE_WITHOUT_SCHEMA.contains(&problem.code));
-    if report.problems.is_empty() {
-        Ok(())
-    } else {
-        report.print(ctx)
-    }
 }

@@ -1,12 +1,11 @@
 //! The steps that every change of plugin configurations takes: compare, confirm, apply, follow.
 
-use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 
 use super::files::Files;
-use super::follow;
 use super::report::DiffOutput;
+use super::{follow, saved_plan};
 use crate::cli::{FlowArgs, WatchArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
@@ -29,33 +28,24 @@ pub async fn confirm_and_apply(
     fingerprint: Option<String>,
 ) -> Outcome {
     let request_id = choose_request_id(&flow.request_id)?;
-    let comparison = compare_for_change(ctx, &request, watch).await?;
-    let has_plan = fingerprint.is_some();
-    if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
-        return Err(Fault::new(
-            Code::CONFIG_PLAN_OUTDATED,
-            "Kong or its configurations changed since the plan was made",
-        )
-        .hint("make a new plan: kctl diff -f FILE --plan-out PLAN")
-        .into());
-    }
-
-    // If the user has reviewed the differences, the leader must apply exactly those. Without a
-    // fingerprint, it merges the request with what has changed in the meantime.
-    let is_reviewed = !flow.yes || has_plan;
-    let fingerprint = if is_reviewed {
-        comparison.fingerprint.clone()
-    } else {
-        String::new()
-    };
-    let report = DiffOutput::new(comparison, files);
-    show_warnings(flow.progress, &report.warnings);
-    if flow.dry_run || !report.problems.is_empty() {
-        return report.print(ctx);
-    }
-
-    if !report.changes.is_empty() {
-        confirm(&report, flow)?;
+    // If the user has reviewed the differences, the leader must apply exactly those. Otherwise it
+    // compares by itself, and merges the request with what changes in the meantime.
+    let is_reviewed = !flow.yes || flow.dry_run || fingerprint.is_some();
+    let mut approved_fingerprint = String::new();
+    if is_reviewed {
+        let comparison = compare_for_change(ctx, &request, watch).await?;
+        if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
+            return Err(saved_plan::outdated("Kong or its configurations").into());
+        }
+        let report = DiffOutput::new(comparison, files);
+        show_warnings(flow.progress, &report.warnings);
+        if flow.dry_run || !report.problems.is_empty() {
+            return report.print(ctx);
+        }
+        if !report.changes.is_empty() {
+            confirm(&report, flow)?;
+        }
+        approved_fingerprint = report.fingerprint;
     }
 
     let group = request.group.clone();
@@ -64,11 +54,13 @@ pub async fn confirm_and_apply(
         request_id,
         reason: flow.reason.clone(),
         dry_run: false,
-        fingerprint,
+        fingerprint: approved_fingerprint,
         no_traffic_check: watch.no_traffic_check,
     };
     let accepted = ctx.client.unary(ConfigApi::apply, apply).await?;
 
+    let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), files);
+    show_warnings(flow.progress, &report.warnings);
     follow::wait_and_print(ctx, &group, accepted.revision, report, flow).await
 }
 
@@ -83,7 +75,7 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
 }
 
 /// Like [`compare`], but without warnings about a check that is turned off.
-pub async fn compare_for_change(
+async fn compare_for_change(
     ctx: &CommandContext,
     request: &ConfigsRequest,
     watch: WatchArgs,

@@ -1,15 +1,18 @@
 //! `kctl diff`: shows what `kctl apply` would change, and can save that as a plan.
 
+use kctl_control_plane::state::batch::MAX_BATCH;
 use kctl_shared::codes::Code;
 
-use super::apply::defer_configs_of_installs;
-use super::change::compare;
 use super::files::Files;
-use super::report::{DiffOutput, print_error_for_scripts};
-use super::{plan, plugins};
-use crate::cli::DiffArgs;
+use super::plan::{self, Timing};
+use super::plugins::PluginChanges;
+use super::report::print_error_for_scripts;
+use super::saved_plan;
+use crate::cli::{DiffArgs, FlowArgs};
 use crate::command_context::CommandContext;
+use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
+use crate::output::warn;
 
 pub async fn run(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     print_error_for_scripts(ctx, show_differences(ctx, args).await)
@@ -25,39 +28,48 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 
     // A diff changes nothing, so there is no need to say that after problems.
-    let files = Files {
+    let mut files = Files {
         outcome: "",
         ..Files::read(ctx, &args.files)?
     };
-    let (installs, _) = plugins::resolve_missing(ctx, &files, &args.servers).await?;
-    let (files, after_installs) = defer_configs_of_installs(ctx, &files, &installs).await?;
-    let comparison = compare(ctx, &files.request).await?;
-
-    if let Some(path) = &args.plan_out {
-        if let Some(install) = installs.first() {
-            let message = format!(
-                "a plan cannot install plugins, and {} is missing",
-                install.plugin
-            );
-            return Err(CliError::usage(
-                Code::CONFIG_PLAN_INVALID,
-                message,
-                "install it first: kctl plugin install PATH",
-            ));
-        }
-        plan::save(path, &files, &comparison)?;
+    let mut changes =
+        PluginChanges::find(ctx, &mut files, &args.plugins, &FlowArgs::default()).await?;
+    let mut plan = plan::make(ctx, &files, &mut changes, Timing::Later).await?;
+    if ctx.printer.is_table() {
+        warn(&plan.report.warnings);
+    }
+    if !plan.report.problems.is_empty() {
+        return plan.report.print(ctx);
     }
 
-    let report = DiffOutput {
-        installs,
-        after_installs,
-        ..DiffOutput::new(comparison, Some(&files))
-    };
-    let differs = !report.changes.is_empty() || !report.installs.is_empty();
-    report.print(ctx)?;
-    if args.exit_code && differs {
+    if args.rehearse {
+        let rehearsals = rehearse(ctx, &changes).await?;
+        let has_failed = rehearsals.has_failed;
+        plan.report.rehearsals = Some(rehearsals);
+        plan.report.mask_plan();
+        if has_failed {
+            plan.report.print(ctx)?;
+            return Err(CliError::OperationFailed);
+        }
+    }
+    if let Some(path) = &args.plan_out {
+        saved_plan::save(path, &files, &changes, &plan)?;
+    }
+
+    plan.report.print(ctx)?;
+    if args.exit_code && plan.report.has_differences() {
         Err(CliError::ProblemsFound { errors: false })
     } else {
         Ok(())
     }
+}
+
+async fn rehearse(ctx: &CommandContext, changes: &PluginChanges) -> Outcome<Rehearsals> {
+    let mut rehearsals = Rehearsals::default();
+    for plugins in changes.installs.chunks(MAX_BATCH) {
+        let mut options = changes.fresh_options();
+        options.request.rehearse = true;
+        rehearsals.add(ctx, plugins.to_vec(), &options).await?;
+    }
+    Ok(rehearsals)
 }

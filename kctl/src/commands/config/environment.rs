@@ -90,7 +90,7 @@ impl EnvValues {
         self.replace_values(text, MIN_DISTINCTIVE_LENGTH)
     }
 
-    fn mask_json(&self, value: &Value) -> Value {
+    pub fn mask_json(&self, value: &Value) -> Value {
         match value {
             Value::Array(list) => list.iter().map(|inner| self.mask_json(inner)).collect(),
             Value::Object(map) => map

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::to_message;
 use kctl_kong_config::deck::{self, FilePosition, LocatedEntry, PluginRequirement, Source};
+use kctl_kong_config::exchange::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
 
@@ -24,6 +25,12 @@ pub struct Files {
     pub left_alone: BTreeMap<String, usize>,
     /// The plugins that the files ask for with `_kctl`.
     pub plugins: Vec<PluginRequirement>,
+    /// Whether a file has `_kctl.plugins`, even if that is empty.
+    pub lists_plugins: bool,
+    /// The routes, services and consumers that the files define, and configure plugins for.
+    pub objects: Vec<DeclaredObject>,
+    /// The installed plugins that the files lack, and that stay.
+    pub unlisted: Vec<String>,
     /// The line to print after problems. It says what the command has changed so far.
     pub outcome: &'static str,
     /// The configurations of `request`, in the same order, with their places in the files.
@@ -95,6 +102,9 @@ impl Files {
             request,
             left_alone: document.other_entity_counts,
             plugins: document.plugins,
+            lists_plugins: document.lists_plugins,
+            objects: select_referenced(document.objects, &document.entries),
+            unlisted: Vec::new(),
             outcome: UNCHANGED,
             entries: document.entries,
             env_values: EnvValues::new(used_values.take()),
@@ -118,12 +128,46 @@ impl Files {
         files
     }
 
+    /// Whether the files define what this field, such as `route`, of a configuration refers to.
+    pub fn defines_target_of(&self, index: u32, field: &str) -> bool {
+        let Some(located) = self.entries.get(index as usize) else {
+            return false;
+        };
+        let Some((kind, text)) = located
+            .entry
+            .scope
+            .parts()
+            .find(|(kind, _)| kind.as_str() == field)
+        else {
+            return false;
+        };
+        self.objects.iter().any(|object| {
+            object.kind == kind && object.references().any(|reference| reference == text)
+        })
+    }
+
     /// File and line of a field of the configuration at this position of the request.
     pub fn find_position(&self, index: u32, field: &str) -> Option<FilePosition> {
         self.entries
             .get(index as usize)
             .map(|located| located.place_of(field))
     }
+}
+
+fn select_referenced(
+    mut objects: Vec<DeclaredObject>,
+    entries: &[LocatedEntry],
+) -> Vec<DeclaredObject> {
+    let references: BTreeSet<_> = entries
+        .iter()
+        .flat_map(|located| located.entry.scope.parts())
+        .collect();
+    objects.retain(|object| {
+        object
+            .references()
+            .any(|text| references.contains(&(object.kind, text.as_str())))
+    });
+    objects
 }
 
 fn unsupported_workspace(file: &str, workspace: &str) -> ProblemOutput {
@@ -138,6 +182,7 @@ fn unsupported_workspace(file: &str, workspace: &str) -> ProblemOutput {
             path: "_workspace".into(),
         },
         hint: "use decK for other workspaces".into(),
+        awaits_deck: false,
     }
 }
 

@@ -20,9 +20,9 @@ use crate::cli::{FlowArgs, ProgressStyle};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::note;
-use crate::progress::WaitThrottle;
+use crate::progress::{WaitThrottle, show_warnings};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The revision number with which the leader says that nothing had to be changed.
 const NO_NEW_REVISION: u32 = 0;
@@ -40,6 +40,7 @@ pub async fn wait_and_print(
     }
 
     report.revision = Some(revision);
+    show_warnings(flow.progress, &report.describe_unlisted());
     let name = format!("config/{revision}");
     if flow.detach {
         return ctx.printer.print_value(&inline_json(&report), &name, || {

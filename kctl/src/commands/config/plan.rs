@@ -1,69 +1,189 @@
-//! The plan file that `kctl diff --plan-out` writes and `kctl apply --plan` reads.
+//! Finds out all that `kctl apply` would do, and all that would stop it, without changing anything.
 //!
-//! It holds the request and a fingerprint of Kong's state, so that `apply` can reject it if Kong
-//! has changed since.
+//! 1. [`releases`] tries the installs and removals on the leader, and describes them.
+//! 2. The linter reads the schemas that change. An agent compares the files with Kong as if it had
+//!    these schemas already.
+//! 3. [`values`] runs the new schemas' validators, which Kong cannot do yet.
+//!
+//! If a schema stays unknown, its configurations are *deferred*: compared only after the install.
 
-use std::path::Path;
+pub mod releases;
+mod values;
 
+use std::collections::BTreeSet;
+
+use kctl_kong_config::exchange::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigComparison, ConfigsRequest};
-use serde::{Deserialize, Serialize};
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
 
-use super::environment::EnvValues;
+use super::change::compare;
 use super::files::Files;
+use super::plugins::PluginChanges;
+use super::report::DiffOutput;
+use crate::client::ConfigApi;
+use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::file;
+use crate::output::adapt_suggestions;
+use values::Schemas;
 
-const FORMAT_VERSION: u32 = 1;
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Timing {
+    /// The plan is applied later, after decK, and perhaps by another user.
+    Later,
+    Now,
+}
 
-#[derive(Debug, Serialize, Deserialize)]
-pub struct SavedPlan {
-    /// Version of the file's format.
-    kctl_plan: u32,
+pub struct Plan {
+    pub report: DiffOutput,
+    /// Identifies the changes of configurations, before and after decK has run. Empty from an older
+    /// cluster.
     pub fingerprint: String,
-    pub request: ConfigsRequest,
-    /// The values to mask. They are saved because the variables may not be set for `apply`.
-    #[serde(default)]
-    pub env_values: EnvValues,
+    pub is_read_only: bool,
 }
 
-/// Only the user can read the file, because it has the secret values of the request.
-pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcome {
-    let plan = SavedPlan {
-        kctl_plan: FORMAT_VERSION,
-        fingerprint: comparison.fingerprint.clone(),
-        request: files.request.clone(),
-        env_values: files.env_values.clone(),
+/// Also records in `changes` which releases may drop values.
+pub async fn make(
+    ctx: &CommandContext,
+    files: &Files,
+    changes: &mut PluginChanges,
+    timing: Timing,
+) -> Outcome<Plan> {
+    let mut warnings = changes.warnings.clone();
+    let mut installs = releases::plan_installs(ctx, changes, timing, &mut warnings).await?;
+    let removals = releases::plan_removals(ctx, changes, timing, &mut warnings).await?;
+    let mut schemas = Schemas::read(ctx, changes, &installs).await?;
+
+    let (compared_files, mut forecast) = match request_forecast(ctx, files, &schemas, timing).await
+    {
+        Err(fault) if fault.code == Code::FEATURE_LEVEL => {
+            schemas.defer_all(&fault.message);
+            let compared_files = files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin));
+            let comparison = Some(compare(ctx, &compared_files.request).await?);
+            (
+                compared_files,
+                ConfigForecast {
+                    comparison,
+                    ..ConfigForecast::default()
+                },
+            )
+        }
+        outcome => outcome?,
     };
-    let write_error = |error: std::io::Error| {
-        Fault::new(
-            Code::CONFIG_PLAN_INVALID,
-            format!("cannot write {}: {error}", path.display()),
-        )
-        .hint("choose a new file in a directory that you can write to")
+    let deferred_files = files.filter_by_plugin(|plugin| schemas.is_deferred(plugin));
+    check_without_schemas(ctx, &deferred_files, timing).await?;
+
+    let mut comparison = forecast.comparison.take().unwrap_or_default();
+    // A prune takes the deferred configurations for missing ones.
+    let deferred: BTreeSet<_> = deferred_files
+        .request
+        .configs
+        .iter()
+        .map(|config| &config.plugin)
+        .collect();
+    comparison
+        .changes
+        .retain(|change| !deferred.contains(&change.plugin));
+    if changes
+        .options
+        .request
+        .policy
+        .as_ref()
+        .is_some_and(|policy| policy.no_traffic_check)
+    {
+        comparison.traffic_warnings.clear();
+    }
+
+    let findings = schemas.validate(
+        &compared_files.request,
+        &forecast.inherited,
+        &mut installs,
+        &mut changes.options,
+    )?;
+    findings.add_problems_to(&mut comparison);
+    warnings.extend(findings.warnings);
+
+    let mut report = DiffOutput {
+        installs,
+        removals,
+        after_installs: deferred_files.request.configs.len(),
+        from_deck: forecast.awaited,
+        ..DiffOutput::new(comparison, Some(&compared_files))
     };
-    let text =
-        serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    Ok(file::create(path, 0o600, &text).map_err(write_error)?)
+    for warning in warnings {
+        let warning = adapt_suggestions(&report.masked_values.mask_text(&warning));
+        if !report.warnings.contains(&warning) {
+            report.warnings.push(warning);
+        }
+    }
+    report.mask_plan();
+    Ok(Plan {
+        report,
+        fingerprint: forecast.fingerprint,
+        is_read_only: forecast.read_only,
+    })
 }
 
-/// # Errors
-/// `CONFIG_PLAN_INVALID`.
-pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
-    let invalid = |why: String| {
-        Fault::new(
-            Code::CONFIG_PLAN_INVALID,
-            format!("{}: {why}", path.display()),
-        )
-        .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
+/// Also returns the files without the deferred configurations, as the answer numbers them.
+async fn request_forecast(
+    ctx: &CommandContext,
+    files: &Files,
+    schemas: &Schemas,
+    timing: Timing,
+) -> Result<(Files, ConfigForecast), Fault> {
+    ctx.client
+        .require_level(Level::FIVE, "comparing with coming releases")
+        .await?;
+    let files = files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin));
+    let request = ForecastRequest {
+        configs: Some(files.request.clone()),
+        schemas: schemas.to_messages(),
+        objects: match timing {
+            Timing::Later => files.objects.iter().cloned().map(to_message).collect(),
+            Timing::Now => Vec::new(),
+        },
     };
-    let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;
-    let plan: SavedPlan =
-        serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
-    if plan.kctl_plan == FORMAT_VERSION {
-        Ok(plan)
+    Ok((files, ctx.client.unary(ConfigApi::forecast, request).await?))
+}
+
+fn to_message(object: DeclaredObject) -> ComingObject {
+    ComingObject {
+        kind: object.kind.as_str().to_owned(),
+        name: object.name.unwrap_or_default(),
+        id: object.id.unwrap_or_default(),
+        custom_id: object.custom_id.unwrap_or_default(),
+    }
+}
+
+/// Checks configurations of plugins that are not installed yet, as far as that is possible without
+/// their schemas.
+pub async fn check_without_schemas(ctx: &CommandContext, files: &Files, timing: Timing) -> Outcome {
+    const CHECKABLE_WITHOUT_SCHEMA: [Code; 5] = [
+        Code::CONFIG_REFERENCE_UNKNOWN,
+        Code::CONFIG_REFERENCE_AMBIGUOUS,
+        Code::CONFIG_ID_INVALID,
+        Code::CONFIG_INSTANCE_NAME_INVALID,
+        Code::CONFIG_TAG_INVALID,
+    ];
+    if files.request.configs.is_empty() {
+        return Ok(());
+    }
+    // These files may be only a part of the request, so what they lack is not to be deleted.
+    let request = ConfigsRequest {
+        prune: false,
+        ..files.request.clone()
+    };
+    let mut report = DiffOutput::new(compare(ctx, &request).await?, Some(files));
+    report
+        .problems
+        .retain(|problem| CHECKABLE_WITHOUT_SCHEMA.contains(&problem.code));
+    if timing == Timing::Later {
+        report.problems.retain(|problem| !problem.awaits_deck);
+    }
+    if report.problems.is_empty() {
+        Ok(())
     } else {
-        Err(invalid("another version of kctl wrote it".into()))
+        report.print(ctx)
     }
 }

@@ -1,14 +1,12 @@
-//! Installs the plugins that a decK file asks for under `_kctl`, before their configurations.
+//! Compares the plugins that decK files list in `_kctl.plugins` with those of the group.
 //!
-//! An entry there has a name, and may have a version and a source. The entries that the group does
-//! not satisfy are sorted into requests, which are then resolved as by `kctl plugin install`.
-//!
-//! A decK file is Kong's declarative configuration. A source is a path, a URL or a *rock* (a
-//! LuaRocks package). A *bundle* is an archive of rocks, and must be the first source of its
-//! request.
+//! An entry has a name, and may have a version and a source. A path or a URL is packed every time,
+//! and compared by content. A version of a rock never changes, so an installed one is not fetched
+//! again, unless a lock has to cover it.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+mod sources;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::deck::PluginRequirement;
 use kctl_package::Package;
@@ -16,237 +14,334 @@ use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{PluginView, RockOrigin};
-use kctl_source::{Options, PluginChoice, Reference, Request, Servers, find_installed};
-use serde::Serialize;
+use kctl_source::{Reference, find_installed};
 
 use super::files::Files;
-use crate::cli::{ApplyArgs, FlowArgs, ServerArgs};
+use crate::cli::{FilePluginsArgs, FlowArgs, RocksArgs};
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
-use crate::commands::plugin::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
-use crate::commands::plugin::source::{Destination, Terminal};
-use crate::fail::Outcome;
+use crate::commands::plugin::change::{build_policy, group_name};
+use crate::commands::plugin::install::check::{Candidate, CheckedPlugin, check_for_group, prepare};
+use crate::commands::plugin::install::{InstallOptions, ResolvedPlugin, resolve};
+use crate::commands::plugin::source::{Destination, NewLock};
+use crate::commands::plugin::{catalogue, release};
+use crate::fail::{CliError, Outcome};
 use crate::query::group_plugins;
+use sources::{Batches, EntryBatch, build_reference, find_entry, find_rock};
 
-/// A plugin to install before its configurations.
-#[derive(Clone, Debug, Serialize)]
-pub struct Install {
-    pub plugin: String,
-    /// The installed version; empty if there is none.
-    pub from: String,
-    pub to: String,
-    /// A file that names a version asks for that one, even if it is older.
-    #[serde(skip)]
-    allow_downgrade: bool,
+/// What has to change so that the group has the plugins of the files.
+pub struct PluginChanges {
+    /// The group's plugins now.
+    pub installed: Vec<PluginView>,
+    /// The names of the plugins that the files list.
+    pub listed: BTreeSet<String>,
+    pub installs: Vec<CheckedPlugin>,
+    pub removals: Vec<String>,
+    pub warnings: Vec<String>,
+    pub lock: Option<NewLock>,
+    pub options: InstallOptions,
 }
 
-impl Install {
-    pub fn render(&self) -> String {
-        match self.from.as_str() {
-            "" => format!("+ install {} {}\n", self.plugin, self.to),
-            from => format!("~ install {} {from} → {}\n", self.plugin, self.to),
+impl PluginChanges {
+    /// Reads the group's plugins, and plans no change yet.
+    pub async fn none(
+        ctx: &CommandContext,
+        files: &Files,
+        args: &FilePluginsArgs,
+        flow: &FlowArgs,
+    ) -> Outcome<Self> {
+        let group = group_name(&files.request.group);
+        // The request id and `--detach` belong to the configurations, which follow the installs.
+        let flow = FlowArgs {
+            request_id: None,
+            detach: false,
+            dry_run: false,
+            yes: true,
+            ..flow.clone()
+        };
+        let mut options = InstallOptions::for_group(group, flow)?;
+        options.lint = args.linter.clone();
+        options.request.policy = Some(build_policy(ctx, &args.rollout).await?);
+        options.request.force_config = args.force_config;
+        // The files say what is wanted, also after a revert.
+        options.request.allow_downgrade = true;
+        Ok(Self {
+            installed: group_plugins(ctx, group).await?,
+            listed: BTreeSet::new(),
+            installs: Vec::new(),
+            removals: Vec::new(),
+            warnings: Vec::new(),
+            lock: None,
+            options,
+        })
+    }
+
+    /// Packs the sources and lints those that differ. Also fills in [`Files::unlisted`].
+    ///
+    /// # Errors
+    /// Those of packing and of the linter; `CONFIG_PLUGIN_VERSION`, `PLUGIN_TWICE`.
+    pub async fn find(
+        ctx: &CommandContext,
+        files: &mut Files,
+        args: &FilePluginsArgs,
+        flow: &FlowArgs,
+    ) -> Outcome<Self> {
+        if args.prune_plugins && !files.lists_plugins {
+            return Err(CliError::usage(
+                Code::TARGET_REQUIRED,
+                "--prune-plugins needs `_kctl.plugins`, which none of the files has",
+                "add the file that lists the plugins; to keep none, write `_kctl: {plugins: []}`",
+            ));
         }
-    }
-}
+        let mut changes = Self::none(ctx, files, args, flow).await?;
 
-/// Entries that are fetched and resolved together.
-struct EntryBatch<'a> {
-    entries: Vec<&'a PluginRequirement>,
-    request: Request,
-}
-
-impl<'a> EntryBatch<'a> {
-    fn new(servers: &[String]) -> Self {
-        let options = Options {
-            servers: servers.to_vec(),
-            ..Options::default()
-        };
-        Self {
-            entries: Vec::new(),
-            request: Request::new(options, Vec::new()),
+        let mut batches = Batches::default();
+        let mut candidates = Vec::new();
+        for entry in deduplicate(&files.plugins)? {
+            candidates.extend(
+                changes
+                    .sort_entry(ctx, entry, &args.rocks, &mut batches)
+                    .await?,
+            );
         }
+        for batch in batches.all {
+            let changed = changes.pack_changed(ctx, batch).await?;
+            candidates.extend(prepare(ctx, changed, &changes.options).await?);
+        }
+        if !candidates.is_empty() {
+            changes.installs = check_for_group(ctx, candidates, &changes.options).await?;
+        }
+
+        changes.warn_of_operations();
+        if files.lists_plugins || files.request.prune {
+            changes.sort_unlisted(files, args.prune_plugins);
+        }
+        Ok(changes)
     }
 
-    /// Adds an entry whose plugin comes from `reference`.
-    fn add(&mut self, entry: &'a PluginRequirement, reference: Reference) {
-        let name = match &reference {
-            // The entry names the rock. The plugin inside it may have another name.
-            Reference::Rock(rock) if rock.name == entry.name => None,
-            _ => Some(entry.name.clone()),
-        };
-        let choice = PluginChoice {
-            name,
-            ..PluginChoice::default()
-        };
-        self.request.add(reference, Some(choice));
-        self.entries.push(entry);
+    pub fn is_empty(&self) -> bool {
+        self.installs.is_empty() && self.removals.is_empty()
     }
-}
 
-/// Sorts entries into one shared batch, and a separate batch for each entry that cannot join it.
-#[derive(Default)]
-struct Batches<'a> {
-    /// In the order of their first entries.
-    all: Vec<EntryBatch<'a>>,
-    /// The position of the shared batch in `all`, once it exists.
-    shared_index: Option<usize>,
-    /// The rocks in the shared batch, by name.
-    shared_rocks: BTreeMap<String, Requirement>,
-}
+    pub fn find_current(&self, plugin: &str) -> Option<&PluginView> {
+        self.installed.iter().find(|view| view.name == plugin)
+    }
 
-impl<'a> Batches<'a> {
-    /// Assigns a source to a batch, and returns that batch.
-    fn assign(
+    /// The options for one more request. The leader would take one with a used id for a retry.
+    pub fn fresh_options(&self) -> InstallOptions {
+        let mut options = self.options.clone();
+        options.request.request_id = uuid::Uuid::now_v7().to_string();
+        options
+    }
+
+    /// Adds the entry to a batch if its source must be read. Returns its release instead if it has
+    /// no source, and the cluster has that version.
+    async fn sort_entry<'a>(
         &mut self,
-        reference: &Reference,
-        servers: &[String],
-    ) -> Outcome<&mut EntryBatch<'a>> {
-        if !self.can_share(reference, servers)? {
-            let index = self.push_empty(servers);
-            return Ok(&mut self.all[index]);
+        ctx: &CommandContext,
+        entry: &'a PluginRequirement,
+        rocks: &RocksArgs,
+        batches: &mut Batches<'a>,
+    ) -> Outcome<Option<Candidate>> {
+        let current = find_installed(&self.installed, &entry.name);
+        self.listed
+            .insert(current.map_or(&entry.name, |plugin| &plugin.name).clone());
+        let satisfying =
+            current.filter(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()));
+        let installed_rock = satisfying.and_then(|plugin| plugin.origin.as_ref());
+        let must_lock = rocks.lock.is_some() && installed_rock.is_some();
+        let keeps_rock = satisfying.is_some() && !must_lock;
+
+        let mut found_rock = None;
+        if entry.source.is_none() {
+            if keeps_rock {
+                return Ok(None);
+            }
+            let is_from_rock = current.is_some_and(|plugin| plugin.origin.is_some());
+            if !is_from_rock && let Some(candidate) = download_stored(ctx, entry).await? {
+                return Ok(Some(candidate));
+            }
+            found_rock = Some(find_rock(entry, current, &rocks.servers.rocks_servers).await?);
         }
 
-        if let Reference::Rock(rock) = reference {
-            self.shared_rocks
-                .entry(rock.name.clone())
-                .or_insert_with(|| rock.clone());
+        let mut reference = build_reference(entry, found_rock.as_ref())?;
+        if let Reference::Rock(rock) = &mut reference {
+            if keeps_rock && installed_rock.is_none_or(|origin| is_rock(rock, origin)) {
+                return Ok(None);
+            }
+            // A new lock records the installed version, not the newest.
+            let is_lock_new = rocks.lock.as_ref().is_some_and(|path| !path.exists());
+            if is_lock_new
+                && let Some(origin) = installed_rock.filter(|origin| is_rock(rock, origin))
+                && let Some(version) = RockVersion::parse(&origin.version)
+            {
+                *rock = Requirement::exactly(&rock.full_name(), version);
+            }
         }
-        let index = match self.shared_index {
-            Some(index) => index,
-            None => self.push_empty(servers),
+
+        // A release that the members have lost must not prevent its upgrade.
+        let package = match current {
+            Some(view) => release::download(&ctx.client, &view.digest, &view.version)
+                .await
+                .ok(),
+            None => None,
         };
-        self.shared_index = Some(index);
-        Ok(&mut self.all[index])
-    }
-
-    /// Appends an empty batch, and returns its position.
-    fn push_empty(&mut self, servers: &[String]) -> usize {
-        self.all.push(EntryBatch::new(servers));
-        self.all.len() - 1
-    }
-
-    /// Whether a source can join the shared batch. A source that may be a bundle cannot.
-    fn can_share(&self, reference: &Reference, servers: &[String]) -> Outcome<bool> {
-        match reference {
-            // A request can have only one version of a rock.
-            Reference::Rock(rock) => {
-                let shared_rock = self.shared_rocks.get(&rock.name);
-                Ok(shared_rock.is_none_or(|shared| shared == rock))
-            }
-            Reference::Path(path) => {
-                let is_directory_or_rock = path.is_dir()
-                    || path
-                        .extension()
-                        .is_some_and(|e| e == "rock" || e == "rockspec");
-                // A request that names a rock downloads the dependencies of all its sources. Those
-                // of a local plugin may only come from servers that the user chose.
-                Ok(is_directory_or_rock && Servers::open(servers, &Terminal)?.is_chosen_by_user())
-            }
-            Reference::Url(_) => Ok(false),
-        }
-    }
-}
-
-/// The plugins that the cluster lacks, or has in another version: as lines of a plan, and packed
-/// for [`install`].
-///
-/// # Errors
-/// Those of packing; `CONFIG_PLUGIN_VERSION` if a source has another version than the file asks
-/// for.
-pub async fn resolve_missing(
-    ctx: &CommandContext,
-    files: &Files,
-    servers: &ServerArgs,
-) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
-    let mut installs = Vec::new();
-    let mut resolved = Vec::new();
-    if files.plugins.is_empty() {
-        return Ok((installs, resolved));
-    }
-
-    let group = group_name(&files.request.group);
-    let installed = group_plugins(ctx, group).await?;
-    let destination = Destination {
-        cluster: Some((ctx, group)),
-        kong: None,
-        may_ask: false,
-    };
-    let batches = batch_missing_entries(files, &installed, &servers.rocks_servers).await?;
-    for EntryBatch { entries, request } in batches {
-        for plugin in resolve(request, &destination, None).await? {
-            let package = &plugin.loaded.package;
-            let entry = find_entry(&entries, package);
-            check_version(entry, package)?;
-
-            // An entry looks missing if it names a rock, but the rock's plugin was installed from
-            // a path under another name. Skip that entry if the group has the very same release.
-            let current = find_installed(&installed, package.plugin.as_str());
-            let has_release =
-                current.is_some_and(|current| current.digest == package.digest().to_string());
-            let is_entry_name_unknown = find_installed(&installed, &entry.name).is_none();
-            if has_release && is_entry_name_unknown {
-                continue;
-            }
-            installs.push(Install {
-                plugin: package.plugin.to_string(),
-                from: current
-                    .map(|current| current.version.clone())
-                    .unwrap_or_default(),
-                to: package.version.clone(),
-                allow_downgrade: entry.version.is_some(),
-            });
-            resolved.push(plugin);
-        }
-    }
-    Ok((installs, resolved))
-}
-
-/// Finds the entry that asked for `package`, by the name of the plugin or of its rock. Falls back
-/// on the first entry.
-fn find_entry<'a>(entries: &[&'a PluginRequirement], package: &Package) -> &'a PluginRequirement {
-    let by_name = entries
-        .iter()
-        .find(|entry| entry.name == package.plugin.as_str());
-    let by_rock = package.origin.as_ref().and_then(|origin| {
-        entries
-            .iter()
-            .find(|entry| Requirement::any(&entry.name).matches_name(&origin.rock))
-    });
-    by_name.or(by_rock).unwrap_or(&entries[0])
-}
-
-/// Builds the requests for the entries that the group does not satisfy. Plugins may share
-/// libraries, so as many entries as possible share one request.
-async fn batch_missing_entries<'a>(
-    files: &'a Files,
-    installed: &[PluginView],
-    servers: &[String],
-) -> Outcome<Vec<EntryBatch<'a>>> {
-    let mut batches = Batches::default();
-    for entry in &files.plugins {
-        let installed_plugin = find_installed(installed, &entry.name);
-        if installed_plugin
-            .is_some_and(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()))
+        if let Some(package) = package
+            .as_ref()
+            .filter(|package| release::has_shadows(package))
         {
-            continue;
+            self.options.allow_shadow.insert(package.plugin.to_string());
         }
-
-        let found_rock = match entry.source {
-            Some(_) => None,
-            None => Some(find_rock(entry, installed_plugin, servers).await?),
-        };
-        let reference = build_reference(entry, found_rock.as_ref())?;
-
-        let batch = batches.assign(&reference, servers)?;
-        batch.add(entry, reference);
+        let batch = batches.assign(&reference, package.as_ref(), rocks.clone().options())?;
+        batch.add(entry, reference, package.as_ref());
         // The upgrade of an installed plugin must come from the server on which its rock was found.
-        if installed_plugin.is_some()
+        if current.is_some()
             && let Some(origin) = found_rock
         {
             batch.request.add_origin(origin);
         }
+        Ok(None)
     }
-    Ok(batches.all)
+
+    /// Packs the plugins of a batch, and returns those that differ from the installed ones.
+    async fn pack_changed(
+        &mut self,
+        ctx: &CommandContext,
+        batch: EntryBatch<'_>,
+    ) -> Outcome<Vec<ResolvedPlugin>> {
+        let destination = Destination {
+            cluster: Some((ctx, &self.options.request.group)),
+            kong: self.options.lint.kong,
+            may_ask: false,
+        };
+        let mut changed = Vec::new();
+        for mut plugin in resolve(batch.request, &destination, None).await? {
+            match (&mut self.lock, plugin.lock.take()) {
+                (Some(lock), Some(more)) => lock.merge(more),
+                (None, first) => self.lock = first,
+                (Some(_), None) => {}
+            }
+
+            let package = &plugin.loaded.package;
+            let entry = find_entry(&batch.entries, package);
+            self.listed.insert(package.plugin.to_string());
+            match self.find_current(package.plugin.as_str()) {
+                Some(current) if has_same_content(package, current) => {
+                    if !has_version(entry, &current.version, current.origin.as_ref()) {
+                        check_version(entry, package)?;
+                        self.warnings.push(format!(
+                            "{} {} has the same files as the installed {}, which stays",
+                            package.plugin, package.version, current.version
+                        ));
+                    }
+                }
+                _ => {
+                    check_version(entry, package)?;
+                    changed.push(plugin);
+                }
+            }
+        }
+        Ok(changed)
+    }
+
+    fn warn_of_operations(&mut self) {
+        for PluginView {
+            name, operation, ..
+        } in &self.installed
+        {
+            if !operation.is_empty() && self.listed.contains(name) {
+                self.warnings.push(format!(
+                    "an operation is still changing {name}, so the nodes may not run what the \
+                     files say: kctl operation status {operation}"
+                ));
+            }
+        }
+    }
+
+    /// Decides on the installed plugins that the files do not list.
+    fn sort_unlisted(&mut self, files: &mut Files, prunes: bool) {
+        let configured: BTreeSet<&String> = files
+            .request
+            .configs
+            .iter()
+            .map(|config| &config.plugin)
+            .collect();
+        for PluginView { name, .. } in &self.installed {
+            if self.listed.contains(name) {
+                continue;
+            }
+            match (configured.contains(name), prunes) {
+                (false, true) => self.removals.push(name.clone()),
+                (false, false) => files.unlisted.push(name.clone()),
+                (true, _) if files.lists_plugins => self.warnings.push(format!(
+                    "`_kctl.plugins` lacks {name}; it stays, because the files configure it"
+                )),
+                (true, _) => {}
+            }
+        }
+    }
+}
+
+/// Several files may list a plugin, if they agree.
+fn deduplicate(entries: &[PluginRequirement]) -> Result<Vec<&PluginRequirement>, Fault> {
+    let mut first_by_name: BTreeMap<&str, &PluginRequirement> = BTreeMap::new();
+    let mut distinct = Vec::new();
+    for entry in entries {
+        let Some(other) = first_by_name.insert(&entry.name, entry) else {
+            distinct.push(entry);
+            continue;
+        };
+        if (&other.version, &other.source) != (&entry.version, &entry.source) {
+            let message = format!(
+                "{}: {} differs from its entry at {}",
+                entry.place, entry.name, other.place
+            );
+            return Err(Fault::new(Code::PLUGIN_TWICE, message).hint("list it once"));
+        }
+    }
+    Ok(distinct)
+}
+
+async fn download_stored(
+    ctx: &CommandContext,
+    entry: &PluginRequirement,
+) -> Outcome<Option<Candidate>> {
+    let Some(version) = &entry.version else {
+        return Ok(None);
+    };
+    let Some(stored) = catalogue::find_version(ctx, &entry.name, version).await else {
+        return Ok(None);
+    };
+    let package = release::download(&ctx.client, &stored.digest, version).await?;
+    Ok(Some(Candidate {
+        loaded: package.into(),
+        signature: String::new(),
+    }))
+}
+
+fn is_rock(wanted: &Requirement, origin: &RockOrigin) -> bool {
+    wanted.matches_name(&origin.rock)
+        && RockVersion::parse(&origin.version).is_some_and(|version| wanted.matches(&version))
+}
+
+/// Without a rocks server, packing leaves out the libraries that the installed release has. That is
+/// no change of the sources.
+fn has_same_content(package: &Package, current: &PluginView) -> bool {
+    let lacks_libraries = package.libraries.is_empty() && !current.libraries.is_empty();
+    if !lacks_libraries || package.version != current.version {
+        return package.digest().to_string() == current.digest;
+    }
+    let installed: BTreeSet<_> = current
+        .files
+        .iter()
+        .chain(&current.modules)
+        .map(|file| (&file.path, file.sha256.clone()))
+        .collect();
+    package.files.len() == current.files.len()
+        && package
+            .files
+            .iter()
+            .chain(&package.extras)
+            .all(|file| installed.contains(&(&file.entry.path, file.entry.sha256.to_string())))
 }
 
 /// Whether a release has the version that the entry asks for, if it asks for one. An entry with
@@ -275,79 +370,9 @@ fn check_version(entry: &PluginRequirement, package: &Package) -> Result<(), Fau
         "{}: the source of {} has version {found}, not {version}",
         entry.place, entry.name
     );
-    Err(Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint("correct the version or the source"))
-}
-
-/// Says where to fetch an entry from: its source, relative to its file, else the rock in `found`.
-fn build_reference(entry: &PluginRequirement, found: Option<&RockOrigin>) -> Outcome<Reference> {
-    let directory = Path::new(&entry.place.file)
-        .parent()
-        .unwrap_or(Path::new(""));
-    let reference = match found {
-        Some(found) => Reference::Rock(Requirement::any(&found.rock)),
-        None => Reference::parse(
-            Path::new(entry.source.as_deref().unwrap_or_default()),
-            directory,
-        )?,
-    };
-    if let Reference::Rock(rock) = &reference
-        && rock.is_any()
-        && let Some(version) = entry.version.as_deref().and_then(RockVersion::parse)
-    {
-        return Ok(Reference::Rock(Requirement::exactly(
-            &rock.full_name(),
-            version,
-        )));
-    }
-    Ok(reference)
-}
-
-/// The rock of an entry without a source: that of the installed plugin, else one with a usual name.
-async fn find_rock(
-    entry: &PluginRequirement,
-    installed_plugin: Option<&PluginView>,
-    servers: &[String],
-) -> Outcome<RockOrigin> {
-    if let Some(origin) = installed_plugin.and_then(|plugin| plugin.origin.clone()) {
-        return Ok(origin);
-    }
-    let found = Servers::open(servers, &Terminal)?
-        .find_rock_for_plugin(&entry.name, installed_plugin.is_some())
-        .await?;
-    found.ok_or_else(|| {
-        let message = format!(
-            "{}: {} is not installed, and the file names no source",
-            entry.place, entry.name
-        );
-        let hint = "add `source` with a path, a URL or the name of a rock; \
-            or name its server with --rocks-server";
-        Fault::new(Code::CONFIG_PLUGIN_NOT_ENABLED, message)
-            .hint(hint)
-            .into()
-    })
-}
-
-/// Installs the plugins and waits for them: together, so that every node reloads once.
-pub async fn install(
-    ctx: &CommandContext,
-    files: &Files,
-    installs: &[Install],
-    plugins: Vec<ResolvedPlugin>,
-    args: &ApplyArgs,
-) -> Outcome {
-    let flow = FlowArgs {
-        request_id: None,
-        detach: false,
-        yes: true,
-        ..args.flow.clone()
-    };
-    let mut options = InstallOptions::for_group(group_name(&files.request.group), flow)?;
-    options.request.allow_downgrade = installs.iter().any(|install| install.allow_downgrade);
-    options
-        .request
-        .policy
-        .get_or_insert_default()
-        .no_traffic_check = args.watch.no_traffic_check;
-    options.request.force_config = args.force_config;
-    roll_out(ctx, plugins, &options).await
+    Err(
+        Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint(format!(
+            "write `version: {found}` there, or correct the source"
+        )),
+    )
 }

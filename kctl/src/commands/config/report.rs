@@ -1,34 +1,44 @@
 //! The output of `kctl diff`, `kctl apply` and the `kctl config` commands that change something:
 //! either the differences between a request and Kong, or the problems of the request.
 
+mod markdown;
+mod text;
+
 use std::collections::BTreeMap;
 
-use kctl_kong_config::compare::Action;
 use kctl_kong_config::deck::{DeckProblem, FilePosition};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::plural;
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView};
 use serde::Serialize;
 
 use super::environment::EnvValues;
 use super::files::Files;
 use super::inline_json::inline_json;
-use super::plugins::Install;
+use super::plan::releases::{Install, Removal};
 use crate::cli::Format;
 use crate::command_context::CommandContext;
+use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_suggestions, format_location};
+use crate::output::adapt_suggestions;
 
 #[derive(Debug, Default, Serialize)]
 pub struct DiffOutput {
-    /// Plugins that are installed first. Their configurations follow and are not among the changes.
+    /// Plugins that are installed first.
     pub installs: Vec<Install>,
-    /// How many configurations follow.
+    /// How many configurations can be compared only after that, and are not among the changes.
     pub after_installs: usize,
     pub changes: Vec<ConfigChange>,
+    /// Plugins that are removed last.
+    pub removals: Vec<Removal>,
+    /// Installed plugins that the files lack, and that stay.
+    pub unlisted: Vec<String>,
+    /// Routes, services and consumers that decK has to create first.
+    pub from_deck: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rehearsals: Option<Rehearsals>,
     pub problems: Vec<ProblemOutput>,
-    /// What the check on traffic will not see of the changes.
+    /// What kctl cannot check, now or on traffic.
     pub warnings: Vec<String>,
     pub unchanged: u32,
     /// Identifies the compared state of Kong; empty when nothing was compared.
@@ -60,6 +70,9 @@ pub struct ProblemOutput {
     #[serde(flatten)]
     pub place: FilePosition,
     pub hint: String,
+    /// It goes away once decK has created what the files define.
+    #[serde(skip)]
+    pub awaits_deck: bool,
 }
 
 impl From<DeckProblem> for ProblemOutput {
@@ -69,6 +82,7 @@ impl From<DeckProblem> for ProblemOutput {
             message: problem.message,
             place: problem.place,
             hint: problem.hint,
+            awaits_deck: false,
         }
     }
 }
@@ -79,6 +93,7 @@ impl From<Fault> for ProblemOutput {
             code: fault.code,
             message: fault.message,
             hint: fault.hint,
+            awaits_deck: false,
             place: FilePosition::default(),
         }
     }
@@ -111,6 +126,7 @@ impl DiffOutput {
             unchanged: comparison.unchanged,
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
+            unlisted: files.map(|f| f.unlisted.clone()).unwrap_or_default(),
             outcome: files.map_or(UNCHANGED, |files| files.outcome),
             masked_values,
             ..Self::default()
@@ -133,13 +149,15 @@ impl DiffOutput {
                 ..FilePosition::default()
             },
             hint: "check the path".into(),
+            awaits_deck: false,
         }])
     }
 
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
     pub fn print(&self, ctx: &CommandContext) -> Outcome {
-        ctx.printer
-            .print_data(&inline_json(self), "config", || self.render())?;
+        ctx.printer.print_data(&inline_json(self), "config", || {
+            self.render_as(ctx.printer.format)
+        })?;
         if self.problems.is_empty() {
             Ok(())
         } else {
@@ -147,55 +165,37 @@ impl DiffOutput {
         }
     }
 
-    pub fn render(&self) -> String {
-        if !self.problems.is_empty() {
-            return self
-                .problems
-                .iter()
-                .map(ProblemOutput::render)
-                .collect::<String>()
-                + self.outcome;
+    fn render_as(&self, format: Format) -> String {
+        if format == Format::Markdown {
+            markdown::render(self)
+        } else {
+            self.render()
         }
-
-        let mut text: String = self.installs.iter().map(Install::render).collect();
-        text.extend(self.changes.iter().map(describe_change));
-
-        text += &self.summarize_changes();
-        text += &format!("; {} as in Kong\n", self.unchanged);
-
-        if self.after_installs > 0 {
-            let later = plural::count(self.after_installs, "configuration");
-            text += &format!("after the installs: {later} of these plugins\n");
-        }
-        if !self.left_alone.is_empty() {
-            // A kind is a key of the file, such as `routes`, so it is printed unchanged.
-            let others: Vec<_> = self
-                .left_alone
-                .iter()
-                .map(|(kind, n)| format!("{kind} ({n})"))
-                .collect();
-            text += &format!("left to decK: {}\n", others.join(", "));
-        }
-        text
     }
 
-    /// For example `2 to create, 1 to delete`.
-    fn summarize_changes(&self) -> String {
-        if self.changes.is_empty() && !self.installs.is_empty() {
-            return "plugins to install".to_owned();
-        }
-        if self.changes.is_empty() {
-            return "no differences".to_owned();
-        }
+    pub fn has_differences(&self) -> bool {
+        !self.changes.is_empty() || !self.installs.is_empty() || !self.removals.is_empty()
+    }
 
-        let mut counts = Vec::new();
-        for action in [Action::Create, Action::Update, Action::Delete] {
-            let count = self.changes.iter().filter(|c| c.action == action).count();
-            if count > 0 {
-                counts.push(format!("{count} to {action}"));
-            }
+    /// Masks the values of variables in the parts that do not come from the comparison.
+    pub fn mask_plan(&mut self) {
+        let values = &self.masked_values;
+        for dropped in self
+            .installs
+            .iter_mut()
+            .flat_map(|install| &mut install.dropped)
+        {
+            let old = serde_json::from_str(&dropped.old).unwrap_or_default();
+            dropped.old = values.mask_json(&old).to_string();
+            dropped.scope = values.mask_text(&dropped.scope);
         }
-        counts.join(", ")
+        let rehearsed = self
+            .rehearsals
+            .iter_mut()
+            .flat_map(|rehearsals| &mut rehearsals.lines);
+        for text in self.from_deck.iter_mut().chain(rehearsed) {
+            *text = values.mask_text(text);
+        }
     }
 }
 
@@ -203,6 +203,11 @@ impl ProblemOutput {
     /// Adds the file and line to a problem. The leader names configurations only by their index in
     /// the request: `index` has the problem, and `other` is a second one that is involved.
     fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
+        let code = Code::parse(&problem.code);
+        let awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
+            && files
+                .zip(problem.index)
+                .is_some_and(|(files, index)| files.defines_target_of(index, &problem.path));
         let mut message = problem.message;
         let whole_entry = "";
         if let Some(other) = problem
@@ -219,48 +224,19 @@ impl ProblemOutput {
                 line: 0,
                 path: problem.path,
             });
-        let code = Code::parse(&problem.code);
-        let hint = code.todo().to_owned();
+        let hint = if awaits_deck {
+            "The files define it, but kctl writes only plugins: run decK first."
+        } else {
+            code.todo()
+        };
         Self {
+            hint: hint.to_owned(),
             code,
             message,
             place,
-            hint,
+            awaits_deck,
         }
     }
-
-    fn render(&self) -> String {
-        let FilePosition { file, line, path } = &self.place;
-        let place = format_location(file, *line);
-        let path = if path.is_empty() {
-            String::new()
-        } else {
-            format!("{path}: ")
-        };
-        format!(
-            "✖ {place}{path}{}\n    {}   {}\n",
-            self.message,
-            self.code,
-            adapt_suggestions(&self.hint)
-        )
-    }
-}
-
-fn describe_change(change: &ConfigChange) -> String {
-    let sign = match Action::parse(&change.action) {
-        Some(Action::Create) => '+',
-        Some(Action::Delete) => '-',
-        _ => '~',
-    };
-    let mut text = format!("{sign} {}, {}\n", change.plugin, change.scope);
-    for field in &change.fields {
-        text += &match sign {
-            '~' => format!("    {}: {} → {}\n", field.path, field.old, field.new),
-            '+' => format!("    {}: {}\n", field.path, field.new),
-            _ => continue,
-        };
-    }
-    text
 }
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read
@@ -275,7 +251,9 @@ pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcom
     {
         let report = DiffOutput::from_problems(vec![fault.clone().into()]);
         ctx.printer
-            .print_data(&inline_json(&report), "config", String::new)?;
+            .print_data(&inline_json(&report), "config", || {
+                report.render_as(ctx.printer.format)
+            })?;
     }
     outcome
 }

@@ -6,6 +6,7 @@
 use kctl_control_plane::plugin_config::parse_entry;
 use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
+use kctl_shared::configs::ConfigState;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigScope, ConfigView, ListConfigsRequest, PluginConfig};
 use serde_json::Value;
@@ -14,8 +15,10 @@ use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
+use crate::commands::plugin::change::group_name;
 use crate::fail::{CliError, Outcome};
 use crate::output::{Table, build_table, with_symbol};
+use crate::query::group_plugins;
 
 /// Whether the leader sends the values of secret fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -242,7 +245,21 @@ pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     let secrets = Secrets::from_flag(args.with_secrets);
     let mut views = fetch_configs(ctx, &args.group.group, secrets, None).await?;
     views.retain(|view| view.managed || args.all);
-    let text = to_deck_file(&views);
+    if args.with_plugins {
+        // A file with the configurations of a removed plugin could not be applied.
+        views.retain(|view| view.state != ConfigState::Suspended);
+    }
+    let mut text = to_deck_file(&views);
+    if args.with_plugins {
+        let installed = group_plugins(ctx, group_name(&args.group.group)).await?;
+        let requirements = installed.into_iter().map(|plugin| deck::PluginRequirement {
+            name: plugin.name,
+            version: Some(plugin.version),
+            source: plugin.origin.map(|origin| origin.rock),
+            place: deck::FilePosition::default(),
+        });
+        text += &deck::write_requirements(&Vec::from_iter(requirements));
+    }
     if ctx.printer.is_table() {
         return ctx.printer.print_text(&text);
     }

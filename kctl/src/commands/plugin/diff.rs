@@ -17,30 +17,30 @@ use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::instance::Changes;
 use crate::lint::{Fields, inspect};
-use fields::FieldChange;
+pub use fields::FieldChange;
 
 #[derive(Serialize)]
-struct PluginDiff {
+pub struct PluginDiff {
     plugin: String,
     /// The release in the cluster.
-    old: Side,
+    pub old: Side,
     /// The source.
-    new: Side,
+    pub new: Side,
     /// Whether the digests differ. A different version alone is no difference.
     differs: bool,
-    files: Vec<FileChange>,
-    fields: Vec<FieldChange>,
+    pub files: Vec<FileChange>,
+    pub fields: Vec<FieldChange>,
     /// Why `fields` may be incomplete.
     warnings: Vec<String>,
 }
 
 /// One side of the comparison.
 #[derive(Serialize)]
-struct Side {
+pub struct Side {
     version: String,
     digest: String,
     /// `None` if the handler does not load.
-    priority: Option<f64>,
+    pub priority: Option<f64>,
 }
 
 pub async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
@@ -98,7 +98,7 @@ async fn pack_as_upgrade(
     Ok(keep_priority(&plugin.source, plugin.loaded, old)?)
 }
 
-fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> {
+pub fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> {
     let mut warnings = Vec::new();
     let (old_side, old_fields) = inspect_side(old, "the release", &mut warnings)?;
     let (new_side, new_fields) = inspect_side(new, "the source", &mut warnings)?;

@@ -32,10 +32,11 @@ fn table(revisions: &[RevisionView], wide: bool) -> Table {
         } else {
             revision.what.clone()
         };
+        let note = if revision.pruned { " (pruned)" } else { "" };
         vec![
             revision.revision.to_string(),
             what,
-            revision.version.clone(),
+            format!("{}{note}", revision.version),
             format_time(revision.created_at.as_ref()),
             revision.operation.clone(),
             revision.reason.clone(),

@@ -30,7 +30,7 @@ use kctl_source::Request;
 
 use super::batch;
 use super::change::{finish, group_name};
-use super::source::Destination;
+use super::source::{Destination, NewLock};
 use super::summary::describe_install;
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
@@ -72,15 +72,33 @@ pub async fn roll_out(
     if options.request.rehearse {
         return rehearse::run(ctx, plugins, options).await;
     }
+    roll_out_checked(ctx, &plugins, lock, options).await
+}
+
+/// Runs the steps after [`check`], and writes the lock file.
+pub async fn roll_out_checked(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+    lock: Option<NewLock>,
+    options: &InstallOptions,
+) -> Outcome {
     if !options.flow.dry_run {
         if let Some(lock) = &lock {
             lock.ensure_writable()?;
         }
-        check_go_plugins(ctx, &plugins, options).await?;
-        upload(ctx, &plugins).await?;
+        check_go_plugins(ctx, plugins, options).await?;
+        upload(ctx, plugins).await?;
     }
-    let accepted = start(ctx, &plugins, options, options.flow.dry_run).await?;
-    let outcome = follow(ctx, accepted, &plugins, &options.flow).await;
+    let dry_run = options.flow.dry_run;
+    let accepted = match start(ctx, plugins, options, dry_run).await {
+        // A prune has come between the upload and the start.
+        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND && !dry_run => {
+            upload(ctx, plugins).await?;
+            start(ctx, plugins, options, dry_run).await?
+        }
+        accepted => accepted?,
+    };
+    let outcome = follow(ctx, accepted, plugins, &options.flow).await;
 
     if let Some(lock) = lock
         && !options.flow.dry_run
@@ -89,7 +107,7 @@ pub async fn roll_out(
         let should_save = match outcome {
             // A partial success ends with this error too, so ask the group what it has.
             Err(CliError::OperationFailed) => {
-                group_has_releases(ctx, &options.request.group, &plugins).await
+                group_has_releases(ctx, &options.request.group, plugins).await
             }
             _ => true,
         };
@@ -195,6 +213,7 @@ pub async fn start(
         signature: signature.clone(),
         set_nginx: options.sets_nginx(package.plugin.as_str()),
         allow_shadow: options.allows_shadow(package.plugin.as_str()),
+        drop_values: options.drop_values.contains(package.plugin.as_str()),
         // The leader reads the architectures from the uploaded artifact, which a dry run lacks.
         architectures: if dry_run {
             package
@@ -226,6 +245,19 @@ pub async fn start(
     Ok(Accepted::Batch(
         ctx.client.unary(PluginApi::install_batch, batch).await?,
     ))
+}
+
+/// Returns the leader's answer for each plugin.
+pub async fn request_dry_run(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+    options: &InstallOptions,
+) -> Result<Vec<OperationAccepted>, Fault> {
+    let dry_run = true;
+    Ok(match start(ctx, plugins, options, dry_run).await? {
+        Accepted::One(accepted) => vec![*accepted],
+        Accepted::Batch(batch) => batch.operations,
+    })
 }
 
 pub async fn follow(

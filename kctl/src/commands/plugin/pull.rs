@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use kctl_package::go::Dump;
-use kctl_package::{KnownKong, LoadOptions, Package, load, module_name};
+use kctl_package::{LoadOptions, Package, load};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::signature::check_subject;
@@ -88,11 +88,8 @@ fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> 
 
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
-    // A packed module with the name of one of Kong's own needs --allow-shadow.
-    let allow_shadow = package
-        .extras
-        .iter()
-        .any(|extra| KnownKong::any_version_has(&module_name(&extra.entry.path)));
+
+    let allow_shadow = release::has_shadows(package);
     let mut load_options = LoadOptions {
         allow_shadow,
         ..LoadOptions::default()

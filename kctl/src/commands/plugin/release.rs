@@ -1,6 +1,6 @@
 //! Reads releases back from the cluster.
 
-use kctl_package::Package;
+use kctl_package::{KnownKong, Package, module_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{DownloadRequest, PluginView};
@@ -65,4 +65,12 @@ pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), F
             ))
         }
     }
+}
+
+/// Whether a packed module has the name of one of Kong's own, which needs `--allow-shadow`.
+pub fn has_shadows(package: &Package) -> bool {
+    package
+        .extras
+        .iter()
+        .any(|extra| KnownKong::any_version_has(&module_name(&extra.entry.path)))
 }

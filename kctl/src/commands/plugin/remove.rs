@@ -16,7 +16,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};
 use super::summary::{self, describe_duration};
-use crate::cli::{ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
+use crate::cli::{FlowArgs, ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
@@ -77,22 +77,24 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         removals: requests,
         dry_run: args.flow.dry_run,
     };
-    remove_batch(ctx, &args, batch).await
+    remove_batch(ctx, batch, &args.target, &args.flow).await
 }
 
-async fn remove_batch(
+pub async fn remove_batch(
     ctx: &CommandContext,
-    args: &RemovalArgs,
     request: RemoveBatchRequest,
+    target: &TargetArgs,
+    flow: &FlowArgs,
 ) -> Outcome {
+    let names: Vec<String> = request
+        .removals
+        .iter()
+        .map(|removal| removal.plugin.clone())
+        .collect();
     let accepted = ctx.client.unary(PluginApi::remove_batch, request).await?;
-    batch::finish(
-        ctx,
-        accepted,
-        &args.flow,
-        &args.names,
-        |name, view, note| describe_removal(name, &args.target, view, note),
-    )
+    batch::finish(ctx, accepted, flow, &names, |name, view, note| {
+        describe_removal(name, target, view, note)
+    })
     .await
 }
 

@@ -29,9 +29,11 @@ const MAX_INSTRUCTIONS: u64 = 20_000_000;
 const BOOT: &str = include_str!("../lua/boot.lua");
 const META: &str = include_str!("../lua/meta.lua");
 const JUDGE: &str = include_str!("../lua/judge.lua");
-const INSPECT: &str = include_str!("../lua/inspect.lua");
+pub const INSPECT: &str = include_str!("../lua/inspect.lua");
+pub const VALUES: &str = include_str!("../lua/values.lua");
 /// The linter's own modules. All others are shared with the stand-in Kong.
-const OWN_MODULES: [(&str, &str); 4] = [
+const OWN_MODULES: [(&str, &str); 5] = [
+    ("describing", include_str!("../lua/describing.lua")),
     ("checks", include_str!("../lua/checks.lua")),
     ("doubt", include_str!("../lua/doubt.lua")),
     ("libraries", include_str!("../lua/libraries.lua")),
@@ -112,9 +114,9 @@ fn parse_lua_missing_module(message: &str) -> Option<String> {
     Some(module.replace('/', "."))
 }
 
-/// Describes the plugin's handler and schema.
-pub fn inspect(job: &PluginJob, files: &[Vec<u8>], sink: &LineSink) {
-    if let Err(e) = run(INSPECT, &Sources::new(job, files), job, files, sink) {
+/// Describes the plugin with [`INSPECT`] or [`VALUES`].
+pub fn inspect(script: &str, job: &PluginJob, files: &[Vec<u8>], sink: &LineSink) {
+    if let Err(e) = run(script, &Sources::new(job, files), job, files, sink) {
         sink(crash_message(&e));
     }
 }
@@ -192,6 +194,7 @@ fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     kong.set("is_known", knows_rules_of_kong(job))?;
     host.set("kong", kong)?;
     host.set("plugin", job.plugin.as_str())?;
+    host.set("configs", job.configs.clone())?;
     host.set("null", LuaValue::NULL)?;
 
     let lua_files = job

@@ -36,8 +36,12 @@ fn check_executable(facts: &Facts) -> Option<Finding> {
 }
 
 fn check_disk(facts: &Facts) -> Option<Finding> {
-    let message = facts.disk_full.as_ref()?;
-    Some(Finding::error(Code::DISK_FULL, message).fix(format!("df -h {}", facts.prefix.display())))
+    let shortage = facts.disk_shortage.as_ref()?;
+    let finding = match shortage.code {
+        Code::DISK_LOW => Finding::warning(Code::DISK_LOW, &shortage.message),
+        _ => Finding::of(shortage),
+    };
+    Some(finding.fix(format!("df -h {}", facts.prefix.display())))
 }
 
 fn check_prefix_is_writable(facts: &Facts) -> Option<Finding> {

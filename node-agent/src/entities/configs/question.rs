@@ -9,21 +9,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::{Answer, Question};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
+use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use super::exchange::Exchange;
 use crate::gateway::Configurations;
 
-/// Time limit for a comparison. The control plane waits a little longer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(55);
+/// Time limit for downloading a question.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Requests to Kong's validator at the same time.
 const CONCURRENT_VALIDATIONS: usize = 8;
 /// Stands in an answer for the lack of a digest of Kong's entities.
@@ -50,21 +53,36 @@ impl Questions {
 
     /// Fetches the question `id`, and sends its answer or a failure to the leader.
     pub async fn answer(&self, id: u64) {
-        let timeout_failure = Failure::new(
-            Code::ADMIN_API_UNREACHABLE,
-            format!("Kong did not answer within {ANSWER_TIMEOUT:?}"),
-        );
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.compute_answer(id))
-            .await
-            .unwrap_or(Err(timeout_failure));
+        let answer = self.answer_in_time(id).await;
         if let Err(failure) = self.exchange.send_answer(id, answer).await {
             tracing::warn!(%failure, "cannot send the comparison of plugin configurations");
         }
     }
 
-    async fn compute_answer(&self, id: u64) -> Result<Answer, Failure> {
+    async fn answer_in_time(&self, id: u64) -> Result<Answer, Failure> {
+        let question = timeout(FETCH_TIMEOUT, self.exchange.fetch_question(id))
+            .await
+            .map_err(|_| {
+                Failure::new(
+                    Code::UNREACHABLE,
+                    "the leader did not send the request in time",
+                )
+            })??;
+        let time_limit = question.time_limit();
+        // A Kong that does not answer fails a single request long before.
+        timeout(time_limit, self.compute_answer(question))
+            .await
+            .map_err(|_| {
+                let message = format!(
+                    "the comparison took more than {} s; Kong or its machine is too busy",
+                    time_limit.as_secs()
+                );
+                Failure::new(Code::NODE_DEADLINE, message)
+            })?
+    }
+
+    async fn compute_answer(&self, question: Question) -> Result<Answer, Failure> {
         let _permit = self.permits.acquire().await;
-        let question = self.exchange.fetch_question(id).await?;
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
 
@@ -78,14 +96,22 @@ impl Questions {
             return Err(Failure::new(Code::ROLE_TOO_LOW, message));
         }
 
+        let forecast = question
+            .assumptions
+            .apply_to(&mut kong, &question.secrets, question.blind);
         let unchecked_entries = find_entries_to_leave_unchecked(&question);
         // A Kong without a database may keep its configurations in a declarative file. The check of
         // that file covers all entries at once, so it cannot skip any. A listing changes nothing.
         let is_listing = question.list.is_some();
-        let checks_declarative_file =
-            question.in_files && !is_listing && unchecked_entries.is_empty();
+        let checks_declarative_file = question.in_files
+            && !is_listing
+            && unchecked_entries.is_empty()
+            && question.assumptions.schemas.is_empty()
+            && forecast.awaited.is_empty();
 
+        let needs_validation = !question.is_validated;
         let mut answer = question.answer(&kong);
+        answer.forecast = forecast;
         // Without a database, the digest of Kong's entities differs between the nodes of a group.
         answer.digest = if kong.declarative {
             NO_DIGEST
@@ -105,7 +131,7 @@ impl Questions {
             });
             self.gateway.check_can_declare(&edit).await?;
         }
-        if answer.comparison.problems.is_empty() {
+        if needs_validation && answer.comparison.problems.is_empty() {
             answer.comparison.problems = self
                 .validate_changes(&answer.comparison, &kong.schemas, &unchecked_entries)
                 .await?;
@@ -120,59 +146,82 @@ impl Questions {
         schemas: &BTreeMap<String, Schema>,
         unchecked_entries: &BTreeSet<usize>,
     ) -> Result<Vec<EntryProblem>, Failure> {
-        let mut validations = Vec::new();
+        let mut alike: BTreeMap<String, (&PackedJson, Vec<usize>)> = BTreeMap::new();
         for change in &comparison.changes {
-            let is_unchecked = change
+            if let Some(entry) = change
                 .entry
-                .is_some_and(|entry| unchecked_entries.contains(&entry));
-            if !is_unchecked && let Some(body) = &change.body {
-                let entry = change.entry.unwrap_or_default();
-                validations.push(async move {
-                    self.validate_body(entry, &body.to_value(), schemas).await
-                });
+                .filter(|entry| !unchecked_entries.contains(entry))
+                && let Some(body) = &change.body
+            {
+                let (_, entries) = alike.entry(without_ids(body)).or_insert((body, Vec::new()));
+                entries.push(entry);
             }
+        }
+        let mut validations = Vec::new();
+        for (body, entries) in alike.into_values() {
+            validations.push(async move {
+                self.validate_body(&entries, &body.to_value(), schemas)
+                    .await
+            });
         }
         let outcomes: Vec<_> = stream::iter(validations)
             .buffered(CONCURRENT_VALIDATIONS)
             .collect()
             .await;
 
-        let mut problems = Vec::new();
+        let mut problems: Vec<EntryProblem> = Vec::new();
         for outcome in outcomes {
             problems.extend(outcome?);
         }
+        problems.sort_by_key(|problem| problem.entry);
         Ok(problems)
     }
 
-    /// Returns Kong's objections to the body of the entry with this index.
+    /// Returns Kong's objections to the body, for each of the entries with these indices.
     async fn validate_body(
         &self,
-        entry: usize,
+        entries: &[usize],
         body: &Value,
         schemas: &BTreeMap<String, Schema>,
     ) -> Result<Vec<EntryProblem>, Failure> {
         let secrets = Secrets::new(body["name"].as_str().and_then(|name| schemas.get(name)));
         let errors = self.gateway.validate(body).await?;
-        let problems = errors.into_iter().map(|(field, message)| EntryProblem {
-            code: Code::CONFIG_REJECTED,
-            entry,
-            other: None,
-            field,
+        let mut problems = Vec::new();
+        for (field, message) in errors {
             // Kong's messages quote values, which may be secrets.
-            message: secrets.scrub(body, &message),
-        });
-        Ok(problems.collect())
+            let message = secrets.scrub(body, &message);
+            problems.extend(entries.iter().map(|&entry| {
+                EntryProblem::new(Code::CONFIG_REJECTED, entry, &field, message.clone())
+            }));
+        }
+        Ok(problems)
     }
 }
 
-/// The indices of the requested configurations (*entries*) that Kong must not check.
+/// Kong's validator looks no id up, so bodies that are equal in this form get the same verdict.
+fn without_ids(body: &PackedJson) -> String {
+    let mut fields = body.unpack();
+    for name in ScopeKind::ALL
+        .map(ScopeKind::as_str)
+        .into_iter()
+        .chain(["id"])
+    {
+        if let Some(id) = fields.get_mut(name) {
+            *id = Value::Null;
+        }
+    }
+    Value::Object(fields).to_string()
+}
+
+/// The indices of the requested configurations (*entries*) that Kong cannot or must not check.
 ///
 /// An entry may have a mask in place of a secret, which stands for the stored value. Kong's verdict
 /// can depend on that value, so the answer to a blind question must not include it.
 fn find_entries_to_leave_unchecked(question: &Question) -> BTreeSet<usize> {
     let mut indices = BTreeSet::new();
     for (index, entry) in question.request.entries.iter().enumerate() {
-        if question.blind && contains_mask(&entry.config.to_value()) {
+        let is_for_coming_release = question.assumptions.schemas.contains_key(&entry.name);
+        if is_for_coming_release || (question.blind && contains_mask(&entry.config.to_value())) {
             indices.insert(index);
         }
     }

@@ -35,12 +35,12 @@ use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::spec::{Entity, Failure, LatePlane, NodeSpec};
 use kctl_shared::time::Timestamp;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::FinishedTask;
 use super::exchange::Exchange;
+use super::permission::{WritePermission, WriteWindow};
 use crate::entities::lease::{Lease, ensure_lease_lasts};
 use crate::gateway::Configurations;
 
@@ -467,21 +467,6 @@ struct Refusal {
     why: Failure,
 }
 
-/// Tells which of Kong's entities this round may overwrite.
-struct WritePermission<'a> {
-    task: &'a ConfigTask,
-    /// The entities that the revision changes.
-    changed_ids: &'a BTreeSet<String>,
-    /// See [`ConfigWorker::find_ids_with_new_fields`].
-    ids_with_new_fields: BTreeSet<String>,
-}
-
-impl WritePermission<'_> {
-    fn covers(&self, id: &str) -> bool {
-        super::may_write(self.task, self.changed_ids, id) || self.ids_with_new_fields.contains(id)
-    }
-}
-
 /// Compares the entries of the set with Kong's entities. Skips the *unusable* entries, such as one
 /// for a route that is gone, and returns their problems by their index in the set.
 fn compare_entries(
@@ -624,38 +609,6 @@ fn report_differences(
     report.refused = refused;
     report.except.clone_from(&task.except);
     report.scans += 1;
-}
-
-/// The time in which a node may write, which begins when the leader confirms its task. It ends with
-/// the first gap in the lease, even if the lease is renewed later: during the gap, another node can
-/// have got the task.
-struct WriteWindow<'a> {
-    lease: &'a Lease,
-    until: Mutex<Option<Instant>>,
-}
-
-impl<'a> WriteWindow<'a> {
-    /// Call it before the leader is asked to confirm the task.
-    fn new(lease: &'a Lease) -> Self {
-        Self {
-            lease,
-            until: Mutex::new(*lease.borrow()),
-        }
-    }
-
-    /// Extends the window to the present end of the lease. Fails if the window has closed.
-    fn extend(&self) -> Result<(), Failure> {
-        let mut until = self.until.lock();
-        if until.is_none_or(|until| until <= Instant::now()) {
-            return Err(Failure::new(
-                Code::LEASE_LOST,
-                "the connection to the control plane was lost for too long",
-            ));
-        }
-        ensure_lease_lasts(self.lease)?;
-        *until = *self.lease.borrow();
-        Ok(())
-    }
 }
 
 /// Splits ordered writes into batches. The writes of one batch may run in any order.

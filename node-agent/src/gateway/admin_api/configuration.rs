@@ -135,7 +135,7 @@ impl AdminApi {
 
     /// All rows of a collection; none where this Kong does not have it.
     async fn objects<T: DeserializeOwned + Send>(&self, path: &str) -> Result<Vec<T>, Failure> {
-        let (status, _) = self.request(Method::GET, &format!("{path}?size=1")).await?;
+        let (status, _) = self.get_page(&format!("{path}?size=1")).await?;
         let mut objects = Vec::new();
         if status == StatusCode::NOT_FOUND {
             return Ok(objects);

@@ -9,6 +9,7 @@ mod data_planes;
 pub(super) mod declare;
 pub(super) mod detach;
 mod file_drift;
+pub(super) mod listings;
 pub(super) mod memory_only;
 mod rehearsal_plan;
 mod stored;

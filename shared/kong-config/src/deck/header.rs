@@ -26,6 +26,7 @@ pub(super) struct Header<'a> {
     /// The entries of `_plugin_configs`, by name.
     pub configs: BTreeMap<&'a str, SharedConfig<'a>>,
     pub plugins: Vec<PluginRequirement>,
+    pub lists_plugins: bool,
 }
 
 /// A configuration that plugins can include with `_config: NAME`.
@@ -168,6 +169,7 @@ impl<'a> Header<'a> {
         for KnownField { path, value, .. } in
             read_known_fields(node, "_kctl", &["plugins"], problems)
         {
+            self.lists_plugins = true;
             for (index, plugin) in field::read_list(value, &path, problems).iter().enumerate() {
                 self.plugins.extend(read_requirement(
                     plugin,

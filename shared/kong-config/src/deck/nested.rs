@@ -1,7 +1,7 @@
 //! Finds the plugins at the top of a decK file and under services, routes, consumers and consumer
 //! groups.
 //!
-//! All other entities are only counted, because kctl leaves them to decK.
+//! Of all other entities it notes only names and counts, because kctl leaves them to decK.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use super::field::{self, report_wrong_type};
 use super::known::{self, ENTITY_KINDS, HEADER_FIELDS};
 use super::node::Node;
 use super::problem::{DeckProblems, FIELD_INVALID};
+use crate::exchange::DeclaredObject;
 use crate::scope::{ScopeKind, by_custom_id};
 
 /// The top-level lists that usually hold plugins. A typo in one of them would hide its plugins.
@@ -35,6 +36,8 @@ pub(super) struct Entities<'a> {
     pub plugins: Vec<PluginNode<'a>>,
     /// How many there are of each other kind.
     pub others: BTreeMap<String, usize>,
+    /// Those that plugins can be limited to.
+    pub objects: Vec<DeclaredObject>,
 }
 
 impl<'a> Entities<'a> {
@@ -85,6 +88,8 @@ impl<'a> Entities<'a> {
                 self.plugins.push(PluginNode { node, path, parent });
             } else {
                 self.add_to_count(kind, 1);
+                self.objects
+                    .extend(Parent::new(kind, node).map(Parent::to_object));
                 self.read_children(kind, node, &path, problems);
             }
         }
@@ -170,6 +175,15 @@ impl<'a> Parent<'a> {
             || by_custom_id(self.custom_id.unwrap_or_default()),
             str::to_owned,
         )
+    }
+
+    fn to_object(self) -> DeclaredObject {
+        DeclaredObject {
+            kind: self.scope_kind,
+            name: self.name.map(str::to_owned),
+            id: self.id.map(str::to_owned),
+            custom_id: self.custom_id.map(str::to_owned),
+        }
     }
 
     pub fn is_referenced_by(self, text: &str) -> bool {

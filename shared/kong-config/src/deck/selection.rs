@@ -41,7 +41,9 @@ impl Selection {
             .filter_map(|root| self.tags.get(&root.at.file).cloned())
             .collect();
 
+        let mut files_with_plugins = BTreeSet::new();
         for at in plugins {
+            files_with_plugins.insert(at.file);
             self.tags.entry(at.file).or_insert_with(|| {
                 if inheritable.len() > 1 {
                     let message =
@@ -56,6 +58,20 @@ impl Selection {
                 }
                 (inheritable.keys().next().cloned().unwrap_or_default(), at)
             });
+        }
+
+        // A file with only routes and the like has the tags of decK's entities. They must not make
+        // a prune of the other files ambiguous.
+        let mut relevant = self.tags.clone();
+        for root in roots {
+            let is_about_plugins = files_with_plugins.contains(&root.at.file)
+                || root.entries().iter().any(|(key, _)| key.text == "plugins");
+            if !is_about_plugins && !is_header_only(root) {
+                relevant.remove(&root.at.file);
+            }
+        }
+        if !relevant.is_empty() {
+            self.tags = relevant;
         }
     }
 

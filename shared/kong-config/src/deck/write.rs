@@ -9,6 +9,7 @@ use std::fmt::Write;
 use serde_json::{Map, Value, json};
 
 use self::quote::{format_block_scalar, needs_escape, quote_if_needed};
+use super::PluginRequirement;
 use crate::Entry;
 
 /// Longer keys need YAML's explicit form `? key`.
@@ -30,6 +31,24 @@ pub fn write(entries: &[Entry], select_tags: &BTreeSet<String>) -> String {
         .map(|entry| Value::Object(to_fields(entry, select_tags)))
         .collect();
     write_field(&mut out, 0, "plugins", &Value::Array(plugins));
+    out
+}
+
+/// Writes the section `_kctl`, which can follow the output of [`write()`].
+pub fn write_requirements(plugins: &[PluginRequirement]) -> String {
+    let to_value = |plugin: &PluginRequirement| -> Value {
+        [
+            ("name", Some(&plugin.name)),
+            ("version", plugin.version.as_ref()),
+            ("source", plugin.source.as_ref()),
+        ]
+        .into_iter()
+        .filter_map(|(key, text)| Some((key, text?.as_str())))
+        .collect()
+    };
+    let list: Value = plugins.iter().map(to_value).collect();
+    let mut out = String::new();
+    write_field(&mut out, 0, "_kctl", &json!({"plugins": list}));
     out
 }
 

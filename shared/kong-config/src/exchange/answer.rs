@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use kctl_shared::codes::Code;
 use serde_json::Value;
 
-use super::{Answer, ConfigSet, KongSnapshot, Listing, Question, set};
+use super::{Answer, ConfigSet, Forecast, KongSnapshot, Listing, Question, set};
 use crate::PackedJson;
 use crate::compare::{Action, Change, Comparison, Input, Row, compare};
 use crate::entry::Entry;
@@ -76,6 +76,7 @@ impl Question {
             listed,
             unknown_secrets: self.find_unknown_secrets(kong),
             digest: UNKNOWN_DIGEST,
+            forecast: Forecast::default(),
             unusable: skipped
                 .keys()
                 .filter_map(|number| entries[*number].id.clone())
@@ -357,8 +358,6 @@ fn forget_orphans(
         .map(|(number, _)| &entries[*number].id)
         .collect();
     // If the entity is still there, its object exists too, and kctl merely may not read it.
-    set.forget(|entry| {
-        let is_its_entity = |row: &Row| Some(&row.id) == entry.id.as_ref();
-        orphan_ids.contains(&entry.id) && !kong.rows.iter().any(is_its_entity)
-    });
+    let live_ids: BTreeSet<_> = kong.rows.iter().map(|row| Some(&row.id)).collect();
+    set.forget(|entry| orphan_ids.contains(&entry.id) && !live_ids.contains(&entry.id.as_ref()));
 }

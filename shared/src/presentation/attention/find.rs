@@ -479,6 +479,7 @@ fn severity_of(code: &Code) -> Severity {
             | Code::VERSION_SKEW
             | Code::ERROR_LOG_UNREADABLE
             | Code::MEMORY_GROWS
+            | Code::DISK_LOW
             | Code::RENEWAL_FAILED
             | Code::SEALING_KEY_PENDING
             | Code::AUTHORITY_EXPIRING

@@ -16,13 +16,13 @@ use crate::harness::figures::{median, millis};
 use crate::harness::report::{Report, Target};
 use crate::harness::{self, RealKong};
 
-const FEW: usize = 500;
-const MANY: usize = 5_000;
+pub(super) const FEW: usize = 500;
+pub(super) const MANY: usize = 5_000;
 /// Milliseconds of `kctl diff` with many configurations.
 const DIFF_TARGET: Target = Target::AtMost(2_000.0);
 /// Memory that the agent may use more with many configurations than with a few, in MiB.
 const MEMORY_GROWTH_TARGET: Target = Target::AtMost(28.0);
-const NAME: &str = "compared";
+pub(super) const NAME: &str = "compared";
 
 /// Measures `rounds` of `kctl diff` on a real Kong with its Postgres server.
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) {
@@ -111,7 +111,7 @@ fn create_routes(admin: &str, numbers: Range<usize>) {
 }
 
 /// Builds a decK file that configures the plugin on the first `count` routes.
-fn build_deck_file(count: usize) -> Value {
+pub(super) fn build_deck_file(count: usize) -> Value {
     let mut plugins = Vec::new();
     for n in 0..count {
         let config = json!({"header": format!("x-{n}")});

@@ -15,7 +15,7 @@ use crate::harness::report::{Report, Target};
 use crate::harness::{self, RealKong};
 
 /// How long an upgrade may take, as a multiple of the shell loop.
-const SHELL_LOOP_TARGET: Target = Target::AtMost(0.9);
+const SHELL_LOOP_TARGET: Target = Target::AtMost(0.8);
 /// How long the upgrade of a batch may take, as a multiple of that of one plugin.
 const BATCH_TARGET: Target = Target::AtMost(1.5);
 const BATCH_SIZE: usize = 10;

@@ -180,6 +180,14 @@ fn a_value_that_an_undo_drops_returns_with_its_field() {
 }
 
 #[test]
+fn a_former_file_applies_after_a_prune_and_a_removal() {
+    assert_passes(&Script::parse(
+        "db-less cluster lua few-routes short-requests
+         apply apply install prune undo apply-former apply-empty prune apply-former",
+    ));
+}
+
+#[test]
 #[ignore = "takes long; tests/scripts/soak runs it"]
 fn many_seeds_keep_the_invariants() {
     let first = env_number("KCTL_TEST_SEED", 0);

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field};
+use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field, use_on_route};
 use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
@@ -103,6 +103,31 @@ fn a_batch_reloads_each_node_once() {
         }
     }
     assert_each_node_reloaded_once(&cluster, &before);
+}
+
+#[test]
+fn a_removal_of_more_plugins_than_nodes_reloads_each_node_once() {
+    let cluster = Cluster::start(1, 2);
+    let names = ["p0", "p1", "p2", "p3", "p4", "p5", "p6", "p7", "p8", "p9"];
+    install(&cluster, &names, &[]).ok();
+    use_on_route(&cluster, "p4");
+
+    let before = reload_counts(&cluster);
+    cluster
+        .kctl(&[&["plugin", "remove", "--all-nodes", "--yes"], &names[..]].concat())
+        .ok();
+    assert_each_node_reloaded_once(&cluster, &before);
+}
+
+#[test]
+fn a_disabled_plugin_does_not_keep_the_only_node_from_other_removals() {
+    let cluster = Cluster::start(1, 1);
+    install(&cluster, &["alpha", "beta", "gamma"], &[]).ok();
+    cluster
+        .kctl(&["plugin", "disable", "beta", "gamma", "--all-nodes", "--yes"])
+        .ok();
+    cluster.remove("alpha").ok();
+    assert_eq!(cluster.loaded_versions("alpha"), [None]);
 }
 
 #[test]

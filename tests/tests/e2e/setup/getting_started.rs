@@ -1,5 +1,5 @@
-//! Runs the commands of `docs/getting-started.md` and of the README's example, and compares what
-//! they print with what the pages show.
+//! Runs the commands of `docs/getting-started.md`, `docs/pipeline.md` and the README's example, and
+//! compares what they print with what the pages show.
 //!
 //! An `sh` block holds commands, and a `text` block after it holds their output. In a `console`
 //! block, commands start with `$ `. In the output, `…` stands for any text within a line, and a
@@ -14,6 +14,7 @@ use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use tempfile::TempDir;
 
 const PAGE: &str = include_str!("../../../../docs/getting-started.md");
+const PIPELINE: &str = include_str!("../../../../docs/pipeline.md");
 const README: &str = include_str!("../../../../README.md");
 
 /// The command that starts the cluster. For a real Kong, the test adds options to it.
@@ -256,6 +257,30 @@ fn readme_example_works_as_printed() {
         "PATH=$PWD/target/debug:$PATH\n",
         section.expect("the README has an example"),
     );
+}
+
+/// The cluster that the page assumes. A function stands in for decK, and creates the page's route.
+const PIPELINE_SETUP: &str = r#"PATH=$PWD/target/debug:$PATH
+DEV=$(kctl dev --detach 2> /dev/null)
+export KCTL_CONFIG="$DEV/kctl.toml"
+trap 'kctl dev down --dir "$DEV"' EXIT
+git config --global user.name Reader
+git config --global user.email reader@example.com
+ADMIN=$(awk -F'"' '$2 == "admin" { print $4; exit }' "$DEV/dev.json")
+deck() {
+  curl -fsS -o /dev/null -X PUT "$ADMIN/services/shop" -d url=http://127.0.0.1:9
+  curl -fsS -o /dev/null -X PUT "$ADMIN/services/shop/routes/cart" -d paths=/cart
+}
+"#;
+
+#[test]
+fn the_pipeline_works_as_printed() {
+    for program in ["curl", "git"] {
+        if Command::new(program).arg("--version").output().is_err() {
+            return kctl_tests::skip(format!("{program} is not installed"));
+        }
+    }
+    assert_page_works(PIPELINE_SETUP, PIPELINE);
 }
 
 #[test]

@@ -66,6 +66,14 @@ pub enum Command {
     },
     /// A majority of members holds the artifact.
     RegisterRelease { release: Release },
+    /// Deletes releases of a plugin from the catalogue, all or none. From feature level 5.
+    PruneReleases {
+        plugin: PluginName,
+        /// Their versions, by digest.
+        releases: BTreeMap<Digest, String>,
+        gives_up_undo: bool,
+        reason: String,
+    },
     /// Starts an operation. The leader has already expanded it into steps, so that members of
     /// different versions cannot expand it differently.
     StartOperation { operation: Box<Operation> },
@@ -294,6 +302,10 @@ pub enum Event {
         plugin: String,
         version: String,
         digest: String,
+    },
+    ReleasesPruned {
+        plugin: String,
+        count: usize,
     },
     OperationStarted {
         operation: OperationId,

@@ -396,6 +396,15 @@ pub struct Release {
 }
 
 impl Release {
+    /// The bytes of all its files.
+    pub fn size(&self) -> u64 {
+        self.files
+            .iter()
+            .chain(&self.extras)
+            .map(|file| file.size)
+            .sum()
+    }
+
     pub fn runtime(&self) -> Runtime {
         Runtime::of(self.files.iter().map(|file| &file.path))
     }

@@ -11,8 +11,8 @@ use crate::lint::{Attributes, Fields};
 /// These attributes decide whether existing configurations stay valid, so they are listed first.
 const MAIN_ATTRIBUTES: [&str; 3] = ["type", "required", "default"];
 
-#[derive(Serialize)]
-pub(super) struct FieldChange {
+#[derive(Debug, Serialize)]
+pub struct FieldChange {
     /// Like `config.redis.port`, `config.hosts[]` or `config.headers.*`.
     path: String,
     change: Change,

@@ -14,7 +14,7 @@ use super::{InstallOptions, ResolvedPlugin, instances};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{sign, source};
-use crate::fail::Outcome;
+use crate::fail::{CliError, Outcome};
 use crate::instance::Changes;
 use crate::lint::KongTarget;
 use crate::output::prefix_lines;
@@ -27,6 +27,7 @@ pub struct Candidate {
     pub signature: String,
 }
 
+#[derive(Clone)]
 pub struct CheckedPlugin {
     pub package: Package,
     /// Empty if the plugin has none.
@@ -39,6 +40,16 @@ pub async fn check(
     options: &InstallOptions,
 ) -> Outcome<Vec<CheckedPlugin>> {
     // Checks that need no cluster come first, so that their errors do not wait for a leader.
+    let candidates = prepare(ctx, plugins, options).await?;
+    check_for_group(ctx, candidates, options).await
+}
+
+/// Finds the signatures, and settles the priorities and versions of instances.
+pub async fn prepare(
+    ctx: &CommandContext,
+    plugins: Vec<ResolvedPlugin>,
+    options: &InstallOptions,
+) -> Outcome<Vec<Candidate>> {
     let mut candidates = Vec::new();
     for ResolvedPlugin { source, loaded, .. } in plugins {
         let mut loaded =
@@ -49,7 +60,7 @@ pub async fn check(
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         candidates.push(Candidate { loaded, signature });
     }
-    check_for_group(ctx, candidates, options).await
+    Ok(candidates)
 }
 
 /// Lints the plugins, and compares them with those of the target group.
@@ -66,7 +77,13 @@ pub async fn check_for_group(
         None => find_kongs_to_lint_for(ctx, group).await?,
     };
     for Candidate { loaded, .. } in &candidates {
-        source::lint_for_kongs(loaded, lint, &kongs)?;
+        match source::lint_for_kongs(loaded, lint, &kongs) {
+            Err(CliError::Fault(mut fault)) if candidates.len() > 1 => {
+                fault.message = format!("{}: {}", loaded.package.plugin, fault.message);
+                return Err(fault.into());
+            }
+            outcome => drop(outcome?),
+        }
     }
 
     let installed = group_plugins(ctx, group).await?;
@@ -190,7 +207,7 @@ fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), 
 }
 
 /// The versions of Kong in the group; the newest known version if no node reports one.
-async fn find_kongs_to_lint_for(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
+pub async fn find_kongs_to_lint_for(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
     let mut kongs = group_kongs(ctx, group).await?;
     kongs.sort_by_key(|kong| kong.line);
     // Kongs with the same minor version and the same modules give the same findings.

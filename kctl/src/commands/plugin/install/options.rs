@@ -20,6 +20,8 @@ pub struct InstallOptions {
     pub set_nginx: BTreeMap<String, bool>,
     /// The plugins that may replace modules of Kong without `--allow-shadow`.
     pub allow_shadow: BTreeSet<String>,
+    /// The plugins whose releases may drop any value that they have no field for.
+    pub drop_values: BTreeSet<String>,
     pub lint: LintPolicyArgs,
     pub signature: Option<PathBuf>,
     pub flow: FlowArgs,
@@ -87,6 +89,7 @@ impl InstallOptions {
             request,
             set_nginx: BTreeMap::new(),
             allow_shadow: BTreeSet::new(),
+            drop_values: BTreeSet::new(),
             lint: LintPolicyArgs::default(),
             signature: None,
             flow,

@@ -6,13 +6,13 @@
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::operation::Phase;
-use kctl_shared::proto::v1::{OperationAccepted, OperationView, RehearsalView};
+use kctl_shared::proto::v1::{OperationView, RehearsalView};
 use kctl_shared::rehearsal_text::{advise_on_failures, list_findings, summarize};
 use serde::Serialize;
 use serde_json::json;
 
 use super::check::CheckedPlugin;
-use super::{Accepted, InstallOptions, start, upload_as};
+use super::{InstallOptions, request_dry_run, upload_as};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::{note, prefix_lines, warn};
@@ -36,6 +36,12 @@ struct Skipped {
     /// Whether the real install would change the plugin.
     changes: bool,
     rehearsal: Option<RehearsalView>,
+}
+
+impl Skipped {
+    fn describe(&self) -> String {
+        format!("– {} {}: {}", self.plugin, self.version, self.message)
+    }
 }
 
 /// The result of the whole command, because a batch is rolled out completely or not at all.
@@ -95,15 +101,14 @@ pub async fn run(
         warnings,
     } = select_upgrades(ctx, plugins, options).await?;
     warn(&warnings);
-    for Skipped {
-        plugin,
-        version,
-        message,
-        changes,
-        ..
-    } in &skipped
-    {
-        note!("– {plugin} {version}: {message}");
+    for skip in &skipped {
+        let Skipped {
+            plugin,
+            version,
+            changes,
+            ..
+        } = skip;
+        note!("{}", skip.describe());
         if *changes && !upgrades.is_empty() {
             note!(
                 "▲ The others are rehearsed without {plugin} {version}, \
@@ -144,6 +149,47 @@ pub async fn run(
         Ok(())
     } else {
         Err(CliError::OperationFailed)
+    }
+}
+
+/// The rehearsals of a plan.
+#[derive(Debug, Default, Serialize)]
+pub struct Rehearsals {
+    pub operations: Vec<OperationView>,
+    /// What they found, for people.
+    pub lines: Vec<String>,
+    pub has_failed: bool,
+}
+
+impl Rehearsals {
+    /// Rehearses one batch of plugins, and adds the result.
+    pub async fn add(
+        &mut self,
+        ctx: &CommandContext,
+        plugins: Vec<CheckedPlugin>,
+        options: &InstallOptions,
+    ) -> Outcome {
+        ctx.client.require_level(Level::FIVE, "--rehearse").await?;
+        let Selection {
+            upgrades,
+            skipped,
+            warnings,
+        } = select_upgrades(ctx, plugins, options).await?;
+        self.lines.extend(skipped.iter().map(Skipped::describe));
+        if upgrades.is_empty() {
+            return Ok(());
+        }
+
+        let views = rehearse(ctx, &upgrades, options, &warnings).await?;
+        let verdict = Verdict::of(&views);
+        for view in &views {
+            self.lines
+                .extend(describe_result(view, verdict).lines().map(str::to_owned));
+        }
+        self.lines.extend(describe_errors(&views));
+        self.has_failed |= verdict != Verdict::Passed;
+        self.operations.extend(views);
+        Ok(())
     }
 }
 
@@ -213,19 +259,6 @@ async fn rehearse(
         OperationView::has_ended,
     )
     .await
-}
-
-/// Returns the leader's answer for each plugin.
-async fn request_dry_run(
-    ctx: &CommandContext,
-    plugins: &[CheckedPlugin],
-    options: &InstallOptions,
-) -> Outcome<Vec<OperationAccepted>> {
-    let dry_run = true;
-    Ok(match start(ctx, plugins, options, dry_run).await? {
-        Accepted::One(accepted) => vec![*accepted],
-        Accepted::Batch(batch) => batch.operations,
-    })
 }
 
 fn describe_result(view: &OperationView, verdict: Verdict) -> String {

@@ -14,6 +14,11 @@ pub struct NewLock {
 }
 
 impl NewLock {
+    /// Adds the rocks of another request of the same command.
+    pub fn merge(&mut self, other: Self) {
+        self.lock.merge(other.lock);
+    }
+
     /// Checks that the lock's directory can be written, before the command changes anything.
     pub fn ensure_writable(&self) -> Outcome {
         file::create_temporary_beside(&self.path, "--lock").map(drop)

@@ -90,7 +90,7 @@ impl Kong {
             let Some(Value::Object(config)) = body.get_mut("config") else {
                 continue;
             };
-            let may_drop = check.goes_back
+            let may_drop = check.may_drop_values
                 || running_schema.as_ref().is_some_and(|old_schema| {
                     find_losses(old_schema, &new_schema, config)
                         .iter()
@@ -114,7 +114,7 @@ impl Kong {
 
     /// The ids of the entries that kctl has written into the declarative file. It changes no
     /// others.
-    fn managed_entries(&self) -> BTreeSet<String> {
+    pub(crate) fn managed_entries(&self) -> BTreeSet<String> {
         durable::read_json(&self.managed_entries_path()).unwrap_or_default()
     }
 

@@ -53,7 +53,7 @@ impl Kong {
         let mut plugin_lists = vec![wanted];
         // A rollback may drop any value, but other changes only defaults. Only the schema of the
         // running release tells which values those are.
-        if checks.values().any(|check| !check.goes_back) {
+        if checks.values().any(|check| !check.may_drop_values) {
             plugin_lists.push(&running);
         }
         let unknown_before = self.count_unknown_schemas(&plugin_lists);

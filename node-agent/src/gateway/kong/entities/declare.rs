@@ -25,6 +25,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::file_drift;
+use super::listings::time_to_load;
 use crate::gateway::Configurations;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
@@ -112,7 +113,7 @@ impl Kong {
         let text = edited.as_ref().unwrap_or(&file.text);
         file_drift::check_only_edit_takes_effect(
             edit,
-            &self.entities_api()?,
+            &self.patient_api()?,
             &file.place(),
             &file.text,
             text,
@@ -128,9 +129,12 @@ impl Configurations for Kong {
     async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
         self.detect_version().await?;
         let declarative = self.read_prepared()?.home() != ConfigHome::Database;
+        let snapshot = self
+            .read_with_listings(|api| async move { api.configuration(needs).await })
+            .await?;
         Ok(KongSnapshot {
             declarative,
-            ..self.entities_api()?.configuration(needs).await?
+            ..snapshot
         })
     }
 
@@ -140,24 +144,28 @@ impl Configurations for Kong {
 
     /// A hash that changes with Kong's plugin configurations, and with its declarative file.
     async fn configuration_digest(&self) -> Result<u64, Failure> {
-        let entities = self.entities_api()?.configuration_digest().await?;
+        let api = self.patient_api()?;
         if self.read_prepared()?.home() == ConfigHome::Database {
-            return Ok(entities);
+            return api.configuration_digest().await;
         }
         let mut hasher = DefaultHasher::new();
+        match self.read_loaded_version(&api).await? {
+            Some(version) => version.hash(&mut hasher),
+            None => api.configuration_digest().await?.hash(&mut hasher),
+        }
         self.identity()
             .rights
             .read(&self.require_declarative_file()?)
             .unwrap_or_default()
             .hash(&mut hasher);
-        Ok(entities.wrapping_add(hasher.finish()))
+        Ok(hasher.finish())
     }
 
     async fn validate(
         &self,
         body: &serde_json::Value,
     ) -> Result<BTreeMap<String, String>, Failure> {
-        self.entities_api()?.validate(body).await
+        self.patient_api()?.validate(body).await
     }
 
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
@@ -197,7 +205,10 @@ impl Configurations for Kong {
         };
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.
-        let load_result = self.entities_api()?.load_declarative(&text).await;
+        let api = self
+            .entities_api()?
+            .with_extra_time(time_to_load(text.len() as u64));
+        let load_result = api.load_declarative(&text).await;
         let rejections = load_result.map_err(|failure| match failure.code {
             Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
             _ => failure,

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
+use kctl_shared::plural;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -29,6 +30,8 @@ use crate::guarded::Place;
 /// Scans further apart than this belong to different removals.
 const MAX_SCAN_GAP: Duration = Duration::from_secs(30);
 
+/// Configurations that a message names.
+const MAX_NAMED: usize = 3;
 const DECLARED_STRING: &str = "declarative_config_string";
 
 /// The progress of each removal that waits for data planes.
@@ -137,13 +140,33 @@ impl Kong {
             return Failure::new(Code::DECLARED_IN_FILE, message);
         }
 
-        let uses: Vec<&str> = entities
+        let managed_ids = self.managed_entries();
+        let foreign: Vec<&Entity> = entities
             .iter()
+            .filter(|entity| !managed_ids.contains(&entity.id))
+            .collect();
+        if foreign.is_empty()
+            && let Some(file) = self.declarative_file_path(prepared)
+        {
+            let message = format!(
+                "{} still has {} of {plugin}, which kctl wrote and deletes under --own-config",
+                file.display(),
+                plural::count(entities.len(), "configuration")
+            );
+            return Failure::new(Code::DECLARED_IN_FILE, message);
+        }
+
+        let mut uses: Vec<String> = foreign
+            .iter()
+            .take(MAX_NAMED)
             .map(|entity| match entity.target.as_str() {
-                "" => "global",
-                target => target,
+                "" => "global".to_owned(),
+                target => target.to_owned(),
             })
             .collect();
+        if foreign.len() > MAX_NAMED {
+            uses.push(format!("and {} more", foreign.len() - MAX_NAMED));
+        }
         let (place, advice) = match self.read_declared_plugins(prepared) {
             Ok(Some(declared)) => (
                 declared.place,

@@ -11,6 +11,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use md5::{Digest as _, Md5};
 
+use super::listings::time_to_load;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_plugins::invalid;
@@ -45,6 +46,7 @@ impl Kong {
             return Ok(());
         }
 
+        let api = api.with_extra_time(time_to_load(declared.text.len() as u64));
         let mut losses = find_differences(&api, &declared.place, &declared.text).await?;
         losses.retain(|difference| {
             let is_removed = removed

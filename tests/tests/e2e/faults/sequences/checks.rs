@@ -26,7 +26,7 @@ const REPEATS: usize = 3;
 const QUIET_WITHIN: Duration = Duration::from_secs(40);
 
 #[derive(Debug, PartialEq)]
-struct Answer {
+pub struct Answer {
     status: u16,
     /// The value of [`HEADER`], which the plugin in Lua sets.
     header: Option<String>,
@@ -69,6 +69,18 @@ fn predict_answer(model: &Model, language: Language, route: Route, key: &str) ->
         status: if key == config.key { 200 } else { 401 },
         header: (language == Language::Lua).then(|| format!("{} {extra}", release.version())),
     }
+}
+
+/// The answers on the routes whose configurations a file decides.
+pub fn record_answers(gateway: &Gateway, model: &Model) -> Vec<Answer> {
+    let right_key = &model.config(Route::Busy).unwrap().key;
+    let mut answers = Vec::new();
+    for node in gateway.proxies() {
+        for route in [Route::Busy, Route::Idle] {
+            answers.extend([right_key, "wrong"].map(|key| send_request(node, route, key)));
+        }
+    }
+    answers
 }
 
 /// The first answer of a proxy that differs from the model.

@@ -85,6 +85,8 @@ pub struct Model {
     /// The plugin's revisions, oldest first.
     history: Vec<Revision>,
     pub is_disabled: bool,
+    /// Since a prune, only the next undo is sure to find its release.
+    has_pruned: bool,
     /// The configurations that kctl manages.
     configs: Configs,
     /// Their previous revision, which `config undo` restores.
@@ -102,6 +104,7 @@ impl Model {
             step: 1,
             history: Vec::new(),
             is_disabled: false,
+            has_pruned: false,
             configs: Configs::new(),
             former_configs: None,
             by_hand: None,
@@ -204,7 +207,7 @@ impl Model {
     /// Whether a user would run the command now.
     pub fn allows(&self, command: Command) -> bool {
         if self.is_disabled {
-            return matches!(command, Command::Enable | Command::Restart);
+            return matches!(command, Command::Enable | Command::Restart | Command::Prune);
         }
         let is_installed = self.release().is_some();
         let runs_on_busy_route = self.config(Route::Busy).is_some();
@@ -214,11 +217,13 @@ impl Model {
             | Command::CanaryAndAbort
             | Command::Try
             | Command::Apply => true,
-            Command::Restart => !self.history.is_empty(),
+            Command::Restart | Command::Prune => !self.history.is_empty(),
             Command::Enable => false,
-            Command::SetKey | Command::SetIdleKey | Command::Disable | Command::Remove => {
-                is_installed
-            }
+            Command::SetKey
+            | Command::SetIdleKey
+            | Command::Disable
+            | Command::Remove
+            | Command::ApplyEmpty => is_installed,
             Command::InstallThrowing
             | Command::FailRehearsal
             | Command::DryRun
@@ -239,7 +244,8 @@ impl Model {
                 .undo_target()
                 .is_some_and(|target| Some(target) != self.release()),
             Command::UndoToFirst => {
-                (2..=KEPT_REVISIONS).contains(&self.history.len())
+                !self.has_pruned
+                    && (2..=KEPT_REVISIONS).contains(&self.history.len())
                     && self.history[0].release() != self.release()
             }
         }
@@ -270,7 +276,8 @@ impl Model {
             Command::ApplyFormer => self.apply(self.oldest_file.clone().unwrap()),
             Command::Disable => self.is_disabled = true,
             Command::Enable => self.is_disabled = false,
-            Command::Remove => self.history.push(Revision::Removed),
+            Command::Remove | Command::ApplyEmpty => self.history.push(Revision::Removed),
+            Command::Prune => self.has_pruned = true,
             Command::Undo => {
                 let target = self.undo_target().unwrap();
                 self.history.push(Revision::Installed(target));

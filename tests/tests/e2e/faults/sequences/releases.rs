@@ -91,3 +91,10 @@ pub fn write_file(root: &Path, language: Language, file: &ApplyFile) -> PathBuf 
     std::fs::write(&path, content.to_string()).unwrap();
     path
 }
+
+pub fn write_empty_file(root: &Path) -> PathBuf {
+    let path = root.join("empty.json");
+    let content = json!({"_format_version": "3.0", "_kctl": {"plugins": []}});
+    std::fs::write(&path, content.to_string()).unwrap();
+    path
+}

@@ -107,6 +107,10 @@ word_enum! {
         Apply = "apply",
         /// Applies the oldest file again.
         ApplyFormer = "apply-former",
+        /// Applies a file without the plugin, with `--prune-plugins`.
+        ApplyEmpty = "apply-empty",
+        /// Deletes every release that is not needed.
+        Prune = "prune",
         Disable = "disable",
         Enable = "enable",
         Remove = "remove",

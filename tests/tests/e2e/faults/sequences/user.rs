@@ -5,6 +5,8 @@
 //! setups, clients keep websockets open. Each keeps the nginx workers from before a reload alive
 //! (an old worker set), and kctl limits how many such sets an ordinary change may leave.
 
+use std::path::Path;
+
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::go::NAME;
@@ -14,10 +16,10 @@ use serde_json::json;
 use super::checks;
 use super::gateway::{Gateway, create};
 use super::model::{ApplyFile, Flaw, Model, Release, Route};
-use super::releases::{write_file, write_release};
+use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Setup, Store};
 use super::websockets::Websocket;
-use crate::fixtures::exit_code::{IN_PROGRESS, OPERATION_FAILED, SUCCESS};
+use crate::fixtures::exit_code::{FINDINGS, IN_PROGRESS, OPERATION_FAILED, SUCCESS};
 
 /// Only a command that waits for a client's connection reaches this timeout.
 const TIMEOUT: &str = "100s";
@@ -35,6 +37,8 @@ pub struct User {
     pub gateway: Gateway,
     model: Model,
     last_command: Option<Command>,
+    /// What clients got after the first file was applied.
+    first_answers: Option<Vec<checks::Answer>>,
     command_lines: Vec<String>,
     /// What kctl has printed during the present command.
     output: String,
@@ -48,6 +52,7 @@ impl User {
             gateway: Gateway::start(setup),
             model: Model::new(setup),
             last_command: None,
+            first_answers: None,
             command_lines: Vec::new(),
             output: String::new(),
         }
@@ -119,7 +124,9 @@ impl User {
         let follows_rollback = self.last_command == Some(Command::InstallThrowing);
         match command {
             // A removal waits for all old workers, and a restart cuts every connection.
-            Command::Disable | Command::Remove | Command::Restart => self.websockets.clear(),
+            Command::Disable | Command::Remove | Command::Restart | Command::ApplyEmpty => {
+                self.websockets.clear()
+            }
             // A return to an earlier state must never wait for old workers, so close nothing.
             Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => {
                 self.open_websockets();
@@ -207,8 +214,25 @@ impl User {
             Command::ResetExtra => self.set_config(Route::Busy, "extra=null"),
             Command::ConfigureByHand => self.configure_by_hand(&before.new_key()),
             Command::UndoConfig => self.kctl(&["config", "undo"], SUCCESS),
-            Command::Apply => self.apply(&before.new_file()),
-            Command::ApplyFormer => self.apply(before.oldest_file.as_ref().unwrap()),
+            Command::Apply => {
+                self.apply(&before.new_file());
+                self.first_answers
+                    .get_or_insert_with(|| checks::record_answers(&self.gateway, &self.model));
+            }
+            Command::ApplyFormer => {
+                self.apply(before.oldest_file.as_ref().unwrap());
+                let answers = checks::record_answers(&self.gateway, &self.model);
+                assert_eq!(
+                    Some(answers),
+                    self.first_answers,
+                    "the former file does not restore the former answers"
+                );
+            }
+            Command::ApplyEmpty => self.apply_path(
+                &write_empty_file(self.gateway.cluster().temp()),
+                "--prune-plugins",
+            ),
+            Command::Prune => self.kctl_at_once(&["plugin", "prune", "--keep", "0", "-y"], SUCCESS),
             Command::Disable => self.change_plugin(&["disable", NAME], SUCCESS),
             Command::Enable => self.kctl(&["plugin", "enable", NAME], SUCCESS),
             Command::Remove => self.change_plugin(&["remove", NAME], SUCCESS),
@@ -278,6 +302,11 @@ impl User {
 
     /// Runs kctl, records its command line and output, and checks its exit code.
     fn kctl(&mut self, args: &[&str], expected_code: i32) {
+        self.kctl_at_once(&[args, &["--timeout", TIMEOUT]].concat(), expected_code);
+    }
+
+    /// The same for a command that waits for no operation, and so has no `--timeout`.
+    fn kctl_at_once(&mut self, args: &[&str], expected_code: i32) {
         let line = format!("kctl {}", args.join(" "))
             .replace(self.gateway.cluster().temp().to_str().unwrap(), ".");
         self.command_lines.push(line.clone());
@@ -285,7 +314,7 @@ impl User {
             code,
             stdout: out,
             stderr: err,
-        } = self.gateway.kctl(&[args, &["--timeout", TIMEOUT]].concat());
+        } = self.gateway.kctl(args);
         println!("$ {line}\n{err}{out}");
         assert_eq!(
             code, expected_code,
@@ -343,10 +372,16 @@ impl User {
             self.gateway.setup.language,
             file,
         );
-        self.kctl(
-            &["apply", "-f", path.to_str().unwrap(), "--prune", "-y"],
-            SUCCESS,
-        );
+        self.apply_path(&path, "--prune");
+    }
+
+    /// `diff` must find differences before `apply`, and none after it.
+    fn apply_path(&mut self, path: &Path, option: &str) {
+        let path = path.to_str().unwrap();
+        let diff = ["diff", "-f", path, option, "--exit-code"];
+        self.kctl_at_once(&diff, FINDINGS);
+        self.kctl(&["apply", "-f", path, option, "-y"], SUCCESS);
+        self.kctl_at_once(&diff, SUCCESS);
     }
 
     fn configure_by_hand(&mut self, key: &str) {

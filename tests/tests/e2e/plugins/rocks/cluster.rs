@@ -134,6 +134,14 @@ fn assert_apply_needs_server(cluster: &Cluster) {
     kctl(cluster, "apply -f kong.yaml --yes --rocks-server server").ok();
     wait_for_version_header(cluster, "audit", "1.0-1 with 2.1-1");
     kctl(cluster, "diff -f kong.yaml --exit-code").ok();
+
+    // A lock also covers the rocks that are installed already.
+    kctl(cluster, "apply -f kong.yaml --yes --lock apply.lock").ok();
+    assert_contains(
+        &std::fs::read_to_string(cluster.temp().join("apply.lock")).unwrap(),
+        "2.1-1",
+    );
+    kctl(cluster, "diff -f kong.yaml --exit-code --lock apply.lock").ok();
 }
 
 /// `outdated` and `upgrade` remember the server of the install.

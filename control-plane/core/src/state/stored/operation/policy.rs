@@ -63,6 +63,9 @@ pub struct Policy {
     /// its success changes nothing in the group. From feature level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal_only: bool,
+    /// The release may drop any value that it has no field for. From feature level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drops_values: bool,
 }
 
 impl Policy {

@@ -1,0 +1,140 @@
+//! Deletes (*prunes*) releases from the catalogue, and says which ones must stay.
+//!
+//! Members then delete the files by themselves. Histories and the audit log keep their records.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::suggestion::SuggestedCommand;
+use kctl_shared::time::Timestamp;
+
+use super::command::{Event, Rejection};
+use super::history::find_undo_target;
+use super::model::{ClusterState, Release};
+
+/// Why a release must stay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Need {
+    Operation(OperationId),
+    Group(GroupName),
+    /// The node has missed a change. Only the leader knows that, from the agent's report.
+    Node(NodeId),
+    Undo(GroupName),
+}
+
+impl fmt::Display for Need {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Operation(id) => write!(f, "operation {id} uses it"),
+            Self::Group(group) => write!(f, "group {group} runs it"),
+            Self::Node(node) => write!(f, "node {node} still runs it"),
+            Self::Undo(group) => write!(f, "the next undo in group {group} returns to it"),
+        }
+    }
+}
+
+impl Need {
+    pub fn to_rejection(&self, release: &Release) -> Rejection {
+        let Release {
+            plugin, version, ..
+        } = release;
+        let hint = match self {
+            Self::Operation(id) => format!("wait for its end: kctl operation status {id} -w"),
+            Self::Group(group) => format!(
+                "first install another release, or: {}",
+                SuggestedCommand::new("plugin remove")
+                    .arg(plugin)
+                    .all_nodes()
+                    .group(group)
+            ),
+            Self::Node(node) => {
+                format!("let it catch up, or decommission it: kctl node get {node}")
+            }
+            Self::Undo(_) => {
+                format!("to delete it anyway: kctl plugin prune {plugin}@{version} --give-up-undo")
+            }
+        };
+        let message = format!("{plugin} {version} cannot be deleted: {self}");
+        Rejection::new(Code::RELEASE_NEEDED, message).hint(hint)
+    }
+}
+
+/// The strongest reason in the replicated state to keep the release.
+pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -> Option<Need> {
+    let Release { plugin, digest, .. } = release;
+    for (name, group) in &state.groups {
+        let Some(record) = group.plugins.get(plugin) else {
+            continue;
+        };
+        if let Some(operation) = state.running_operation(record)
+            && (operation.release == *digest || operation.previous == Some(*digest))
+        {
+            return Some(Need::Operation(operation.id.clone()));
+        }
+        if record.release == Some(*digest) {
+            return Some(Need::Group(name.clone()));
+        }
+    }
+    if gives_up_undo {
+        return None;
+    }
+    state.groups.iter().find_map(|(name, group)| {
+        let target = find_undo_target(group.history.get(plugin)?)?;
+        (target.release == *digest).then(|| Need::Undo(name.clone()))
+    })
+}
+
+/// Those of `releases` that are not among the `keep` last used of their plugin, oldest first.
+pub fn list_older<'a>(
+    state: &ClusterState,
+    releases: impl Iterator<Item = &'a Release>,
+    keep: usize,
+) -> Vec<&'a Release> {
+    let mut releases: Vec<&Release> = releases.collect();
+    releases.sort_by_cached_key(|release| (&release.plugin, Reverse(last_use(state, release))));
+    releases
+        .chunk_by(|one, other| one.plugin == other.plugin)
+        .flat_map(|of_plugin| of_plugin.iter().skip(keep).rev().copied())
+        .collect()
+}
+
+/// When the release was last installed or removed, else when it was uploaded.
+fn last_use(state: &ClusterState, release: &Release) -> Timestamp {
+    state
+        .groups
+        .values()
+        .filter_map(|group| group.history.get(&release.plugin))
+        .flatten()
+        .filter(|revision| revision.release == release.digest)
+        .map(|revision| revision.at)
+        .fold(release.registered_at, Timestamp::max)
+}
+
+/// Skips releases that have gone already, so that two requests may overlap.
+pub(super) fn prune(
+    state: &mut ClusterState,
+    plugin: &PluginName,
+    releases: &BTreeMap<Digest, String>,
+    gives_up_undo: bool,
+) -> Result<Vec<Event>, Rejection> {
+    for release in releases
+        .keys()
+        .filter_map(|digest| state.releases.get(digest))
+    {
+        if let Some(need) = find_need(state, release, gives_up_undo) {
+            return Err(need.to_rejection(release));
+        }
+    }
+    state
+        .releases
+        .retain(|digest, _| !releases.contains_key(digest));
+    Ok(vec![Event::ReleasesPruned {
+        plugin: plugin.to_string(),
+        count: releases.len(),
+    }])
+}

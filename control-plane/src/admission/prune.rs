@@ -1,0 +1,156 @@
+//! Chooses the releases that a request or the setting `keep_releases` deletes.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1;
+
+use super::request;
+use crate::state::model::Release;
+use crate::state::pruning::{self, Need};
+use crate::state::{ClusterState, Command};
+use crate::views::ViewSources;
+
+#[derive(Default)]
+pub(crate) struct Pruning {
+    /// One for each plugin.
+    pub commands: Vec<Command>,
+    pub digests: BTreeSet<Digest>,
+    pub response: v1::PruneResponse,
+}
+
+/// # Errors
+/// `RELEASE_NEEDED`, `ARTIFACT_NOT_FOUND`, `INVALID_REQUEST`.
+pub(crate) fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
+    let reason = request::parse_reason(&request.reason)?;
+    let releases = list_releases(sources.state, &request.name)?;
+    let candidates = match request.keep {
+        Some(keep) if request.version.is_empty() => {
+            pruning::list_older(sources.state, releases.into_iter(), keep as usize)
+        }
+        None if !request.version.is_empty() && !request.name.is_empty() => {
+            let release = releases
+                .into_iter()
+                .find(|release| release.version == request.version)
+                .ok_or_else(|| {
+                    unknown_release(&format!("{} of {}", request.version, request.name))
+                })?;
+            if let Some(need) = find_need(sources, release, request.give_up_undo) {
+                return Err(need.to_rejection(release));
+            }
+            vec![release]
+        }
+        _ => {
+            let message = "name either one release, or how many to keep";
+            return Err(Fault::new(Code::INVALID_REQUEST, message)
+                .hint("set `name` and `version`, or `keep`"));
+        }
+    };
+    Ok(select_unneeded(
+        sources,
+        &candidates,
+        request.give_up_undo,
+        &reason,
+    ))
+}
+
+/// Counts only releases that were installed once. Any other may be waiting for its install.
+pub(crate) fn plan_retention(sources: ViewSources<'_>, keep: usize) -> Pruning {
+    let releases = sources
+        .state
+        .releases
+        .values()
+        .filter(|release| release.retained);
+    let candidates = pruning::list_older(sources.state, releases, keep);
+    let gives_up_undo = false;
+    select_unneeded(
+        sources,
+        &candidates,
+        gives_up_undo,
+        &format!("keep_releases = {keep}"),
+    )
+}
+
+/// The releases of the plugin, or all if `name` is empty.
+fn list_releases<'a>(state: &'a ClusterState, name: &str) -> Result<Vec<&'a Release>, Fault> {
+    let mut releases: Vec<&Release> = state.releases.values().collect();
+    if name.is_empty() {
+        return Ok(releases);
+    }
+    let plugin = request::parse_plugin(name)?;
+    releases.retain(|release| release.plugin == plugin);
+    if releases.is_empty() {
+        return Err(unknown_release(&format!("of {plugin}")));
+    }
+    Ok(releases)
+}
+
+fn unknown_release(which: &str) -> Fault {
+    Fault::new(
+        Code::ARTIFACT_NOT_FOUND,
+        format!("the cluster has no release {which}"),
+    )
+    .hint("list all releases: kctl plugin prune --keep 0 --dry-run")
+}
+
+/// `candidates` are sorted by plugin.
+fn select_unneeded(
+    sources: ViewSources<'_>,
+    candidates: &[&Release],
+    gives_up_undo: bool,
+    reason: &str,
+) -> Pruning {
+    let mut pruning = Pruning::default();
+    let mut unneeded = Vec::new();
+    for release in candidates {
+        let view = sources.release(release);
+        match find_need(sources, release, gives_up_undo) {
+            Some(need) => pruning.response.needed.push(v1::NeededRelease {
+                release: Some(view),
+                reason: need.to_string(),
+            }),
+            None => {
+                pruning.response.pruned.push(view);
+                pruning.digests.insert(release.digest);
+                unneeded.push(release);
+            }
+        }
+    }
+    for of_plugin in unneeded.chunk_by(|one, other| one.plugin == other.plugin) {
+        pruning.commands.push(Command::PruneReleases {
+            plugin: of_plugin[0].plugin.clone(),
+            releases: of_plugin
+                .iter()
+                .map(|release| (release.digest, release.version.clone()))
+                .collect(),
+            gives_up_undo,
+            reason: reason.to_owned(),
+        });
+    }
+    pruning
+}
+
+fn find_need(sources: ViewSources<'_>, release: &Release, gives_up_undo: bool) -> Option<Need> {
+    match pruning::find_need(sources.state, release, gives_up_undo) {
+        // The undo comes last, because its hint promises that one option is enough.
+        weak_need @ (None | Some(Need::Undo(_))) => {
+            find_running_node(sources, release).or(weak_need)
+        }
+        need => need,
+    }
+}
+
+fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
+    sources.fleet.reports.iter().find_map(|(node, report)| {
+        let loaded = report
+            .status
+            .plugins
+            .get(&release.plugin)?
+            .loaded
+            .as_ref()?;
+        (loaded.digest == release.digest && sources.state.is_staying(node))
+            .then(|| Need::Node(node.clone()))
+    })
+}

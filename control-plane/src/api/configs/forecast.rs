@@ -1,0 +1,117 @@
+//! Compares a request with Kong as it will be after installs, and after decK has run.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::exchange::{Assumptions, DeclaredObject, InheritedConfig};
+use kctl_kong_config::schema::Schema;
+use kctl_kong_config::scope::ScopeKind;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1;
+use serde_json::Value;
+
+use super::{non_empty, parse_allowed_group, parse_change};
+use crate::admission;
+use crate::api::{Api, request};
+use crate::state::operation::TrafficCheck;
+
+impl Api {
+    pub(super) async fn forecast_configs(
+        &self,
+        request: v1::ForecastRequest,
+    ) -> Result<v1::ConfigForecast, Fault> {
+        let configs = request.configs.unwrap_or_default();
+        let group = parse_allowed_group(&configs.group)?;
+        let assumptions = Assumptions {
+            schemas: request
+                .schemas
+                .into_iter()
+                .map(parse_schema)
+                .collect::<Result<_, _>>()?,
+            objects: request
+                .objects
+                .into_iter()
+                .map(parse_object)
+                .collect::<Result<_, _>>()?,
+        };
+        let compared = self
+            .compare_assuming(group, parse_change(&configs)?, None, assumptions)
+            .await?;
+
+        // The entries of the request have the lowest numbers.
+        let comparison = &compared.answer.comparison;
+        let described_ids = comparison
+            .ids
+            .range(..configs.configs.len())
+            .map(|(_, id)| id);
+        let changed_ids = comparison.changes.iter().map(|change| &change.id);
+        let requested_ids: BTreeSet<&String> = described_ids.chain(changed_ids).collect();
+
+        let forecast = &compared.answer.forecast;
+        Ok(v1::ConfigForecast {
+            comparison: Some(self.comparison_view(&compared, TrafficCheck::Enforce)),
+            fingerprint: compared.fingerprint_without_ids(),
+            awaited: forecast.awaited.clone(),
+            inherited: forecast
+                .inherited
+                .iter()
+                .map(|config| inherited_view(config, &requested_ids))
+                .collect(),
+            read_only: self.publisher.view(|sources| {
+                admission::configs::ensure_writable(sources, &compared.group).is_err()
+            }),
+        })
+    }
+}
+
+fn inherited_view(
+    config: &InheritedConfig,
+    requested_ids: &BTreeSet<&String>,
+) -> v1::InheritedConfig {
+    let dropped = config
+        .dropped
+        .iter()
+        .map(|(path, value)| v1::ConfigFieldChange {
+            path: path.clone(),
+            old: value.to_string(),
+            new: Value::Null.to_string(),
+        });
+    v1::InheritedConfig {
+        plugin: config.plugin.clone(),
+        scope: config.scope.clone(),
+        config: config.config.to_value().to_string(),
+        dropped: dropped.collect(),
+        requested: requested_ids.contains(&config.id),
+    }
+}
+
+fn parse_schema(coming: v1::ComingSchema) -> Result<(String, Value), Fault> {
+    let plugin = request::parse_plugin(&coming.plugin)?;
+    let json: Value = serde_json::from_str(&coming.schema).unwrap_or_default();
+    if Schema::parse(&json).is_err() {
+        let message = format!("the schema of {plugin} is no JSON object with a list `fields`");
+        return Err(
+            Fault::new(Code::INVALID_REQUEST, message).hint("send it as Kong's Admin API shows it")
+        );
+    }
+    Ok((coming.plugin, json))
+}
+
+fn parse_object(coming: v1::ComingObject) -> Result<DeclaredObject, Fault> {
+    let kind = ScopeKind::ALL
+        .into_iter()
+        .find(|kind| kind.as_str() == coming.kind)
+        .ok_or_else(|| {
+            Fault::new(
+                Code::INVALID_REQUEST,
+                format!("{:?} is no kind of object", coming.kind),
+            )
+            .hint("use service, route, consumer or consumer_group")
+        })?;
+    Ok(DeclaredObject {
+        kind,
+        name: non_empty(coming.name),
+        id: non_empty(coming.id),
+        custom_id: non_empty(coming.custom_id),
+    })
+}

@@ -1,0 +1,69 @@
+//! Words what a person has to know about the members' stores: full disks and lost files.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{Condition, MemberView};
+use kctl_shared::spec::Failure;
+
+use crate::membership::HoldingsByMember;
+use crate::state::ClusterState;
+use crate::state::model::Release;
+
+pub(crate) fn find_all(
+    state: &ClusterState,
+    members: &[MemberView],
+    holdings: &HoldingsByMember,
+) -> Vec<Condition> {
+    let mut conditions = Vec::new();
+    for MemberView { id, address, .. } in members {
+        if let Some(shortage) = holdings
+            .get(id)
+            .and_then(|report| report.disk.as_ref()?.find_shortage())
+        {
+            let message = format!("member {id} ({address}): {}", shortage.message);
+            conditions.push(Failure::new(shortage.code, message).into());
+        }
+    }
+    for digest in find_lost(state, holdings) {
+        let Fault { code, message, .. } = describe_loss(state, &digest);
+        conditions.push(Failure::new(code, message).into());
+    }
+    conditions
+}
+
+/// The artifacts that every answering member lacks. A member fetches any other by itself.
+fn find_lost(state: &ClusterState, holdings: &HoldingsByMember) -> BTreeSet<Digest> {
+    let missing_everywhere = holdings
+        .values()
+        .map(|report| report.first_missing.clone())
+        .reduce(|one, other| &one & &other)
+        .unwrap_or_default();
+    if missing_everywhere.is_empty() {
+        return missing_everywhere;
+    }
+    // The reports may be from before a prune.
+    &missing_everywhere & &state.artifacts()
+}
+
+pub(super) fn describe_loss(state: &ClusterState, digest: &Digest) -> Fault {
+    let Some(Release {
+        plugin, version, ..
+    }) = state.releases.get(digest)
+    else {
+        let what = if state.sealed_artifacts().contains(digest) {
+            "the saved plugin configurations "
+        } else {
+            ""
+        };
+        let message = format!("no reachable member has {what}{digest}");
+        return Fault::new(Code::ARTIFACT_NOT_FOUND, message).hint("kctl cluster status");
+    };
+    let message = format!("no reachable member has the files of {plugin} {version} ({digest})");
+    Fault::new(Code::ARTIFACT_NOT_FOUND, message).hint(format!(
+        "start the members that are down, install it again from its sources, or give it up: \
+         kctl plugin prune {plugin}@{version}"
+    ))
+}

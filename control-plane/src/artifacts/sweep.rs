@@ -1,0 +1,179 @@
+//! Deletes the files of releases that are not in the catalogue: pruned ones, and those of failed
+//! installs and uploads.
+//!
+//! A member's own catalogue cannot decide that. It may lag, and an upload stores its file before
+//! the release is committed. So a *sweep* has three steps:
+//!
+//! 1. The member *marks* the files that its catalogue lacks.
+//! 2. The leader says which of them neither the catalogue nor a [`Reservation`] needs.
+//! 3. The member deletes these, if they are still marked. Storing a file again removes its mark, so
+//!    an upload that begins after the leader's answer keeps its file.
+//!
+//! Nothing of this is on the disk, so a crash at any point only postpones the deletion.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::{ASK_TIMEOUT, Artifacts, peer};
+
+/// For how long the proposal of an interrupted upload may still be committed.
+const LATE_COMMIT: Duration = Duration::from_secs(60);
+/// How long the leader waits for a member to catch up and delete files.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// While it lives on the leader, no member deletes these artifacts.
+pub type Reservation = Arc<BTreeSet<Digest>>;
+
+/// Like a [`Reservation`], but if it is merely dropped, it lasts for [`LATE_COMMIT`].
+#[derive(Debug)]
+pub struct UploadReservation(oneshot::Sender<()>);
+
+impl UploadReservation {
+    /// Ends it at once. The release must be committed.
+    pub fn end(self) {
+        let _member_is_stopping = self.0.send(());
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sweeper {
+    reservations: Mutex<Vec<Weak<BTreeSet<Digest>>>>,
+    /// A second sweep would mark files again that were stored during the first.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Artifacts {
+    pub fn reserve(&self, digests: BTreeSet<Digest>) -> Reservation {
+        let reservation = Arc::new(digests);
+        let mut all = self
+            .sweeper
+            .reservations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&reservation));
+        reservation
+    }
+
+    pub fn reserve_for_upload(&self, digest: Digest) -> UploadReservation {
+        let reservation = self.reserve([digest].into());
+        let (end, ended) = oneshot::channel();
+        tokio::spawn(async move {
+            if ended.await.is_err() {
+                tokio::time::sleep(LATE_COMMIT).await;
+            }
+            drop(reservation);
+        });
+        UploadReservation(end)
+    }
+
+    /// The leader's part of a sweep.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`.
+    pub(super) async fn select_unneeded(
+        &self,
+        mut digests: BTreeSet<Digest>,
+    ) -> Result<BTreeSet<Digest>, Fault> {
+        // Reservations first: an upload ends its own only after the catalogue has the release.
+        let reservations = self
+            .sweeper
+            .reservations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        for reservation in reservations.iter().filter_map(Weak::upgrade) {
+            digests = &digests - &reservation;
+        }
+        self.consensus.ensure_linearizable().await?;
+        Ok(self.select_unlisted(digests))
+    }
+
+    /// Those of `digests` that this member's catalogue lacks.
+    fn select_unlisted(&self, mut digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
+        self.consensus
+            .with_state(|state| digests.retain(|digest| !state.releases.contains_key(digest)));
+        digests
+    }
+
+    /// Asks the leader which of `digests` nothing needs.
+    pub(super) async fn find_unneeded(
+        &self,
+        digests: BTreeSet<Digest>,
+    ) -> Result<BTreeSet<Digest>, Fault> {
+        let unlisted = self.select_unlisted(digests);
+        if unlisted.is_empty() {
+            return Ok(unlisted);
+        }
+        let leader = self.consensus.watch_leadership().borrow().leader;
+        let answer = async {
+            match self.peers().into_iter().find(|(id, _)| Some(*id) == leader) {
+                Some((_, member)) => {
+                    peer::find_unneeded(&member.address.raft, &self.dialer, &unlisted).await
+                }
+                None => self.select_unneeded(unlisted).await,
+            }
+        };
+        // Boxed, because every download would otherwise carry this future.
+        timeout(ASK_TIMEOUT, Box::pin(answer))
+            .await
+            .map_err(|_| Fault::new(Code::NO_QUORUM, "no leader answered in time"))?
+    }
+
+    pub(super) async fn sweep(&self) -> Result<(), Fault> {
+        let turn = self.sweeper.turn.clone().lock_owned().await;
+        let unlisted = self.select_unlisted(self.list_releases().await?);
+        if unlisted.is_empty() {
+            return Ok(());
+        }
+        self.store.mark(unlisted.clone());
+        let unneeded = self.find_unneeded(unlisted).await?;
+        self.delete_marked(unneeded, turn).await
+    }
+
+    /// Sweeps once this member has applied `index`. Returns those of `digests` that it still has.
+    pub(super) async fn sweep_after(
+        &self,
+        index: u64,
+        mut digests: BTreeSet<Digest>,
+    ) -> Result<BTreeSet<Digest>, Fault> {
+        let mut applied = self.consensus.watch_applied();
+        let has_caught_up = applied.wait_for(|applied| *applied >= index).await.is_ok();
+        if has_caught_up {
+            self.sweep().await?;
+        }
+        digests.retain(|digest| self.store.has(digest));
+        Ok(digests)
+    }
+
+    /// Has every member sweep now. Returns those that may still have one of `digests`.
+    pub async fn sweep_all_members(&self, digests: &BTreeSet<Digest>) -> Vec<u64> {
+        let index = self.consensus.applied_index();
+        let sweeps = self
+            .consensus
+            .members()
+            .into_iter()
+            .map(|(id, member)| async move {
+                let sweep = async {
+                    if id == self.consensus.id() {
+                        self.sweep_after(index, digests.clone()).await
+                    } else {
+                        peer::sweep(&member.address.raft, &self.dialer, index, digests).await
+                    }
+                };
+                match timeout(SWEEP_TIMEOUT, sweep).await {
+                    Ok(Ok(remaining)) if remaining.is_empty() => None,
+                    _ => Some(id),
+                }
+            });
+        join_all(sweeps).await.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,249 @@
+//! The installs and removals of a plan: what they change, and whether the leader would start them.
+
+use std::cmp::Ordering;
+
+use kctl_control_plane::state::batch::MAX_BATCH;
+use kctl_package::Package;
+use kctl_package::diff::Change;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{PluginView, RemoveRequest, RolloutPolicy};
+use kctl_shared::version;
+use serde::Serialize;
+
+use super::Timing;
+use crate::client::PluginApi;
+use crate::command_context::CommandContext;
+use crate::commands::config::plugins::PluginChanges;
+use crate::commands::plugin::diff::{self, FieldChange};
+use crate::commands::plugin::install::request_dry_run;
+use crate::commands::plugin::{catalogue, release};
+use crate::fail::Outcome;
+
+const RAISE_VERSION: &str = "raise VERSION in handler.lua or the version of the rockspec, \
+    and the plugin's `version` in `_kctl.plugins` if it has one";
+
+#[derive(Debug, Default, Serialize)]
+pub struct Install {
+    pub plugin: String,
+    /// The installed version; empty if there is none.
+    pub from: String,
+    pub to: String,
+    pub digest: String,
+    /// Empty for a first install.
+    pub files: Vec<ChangedFile>,
+    pub fields: Vec<FieldChange>,
+    /// The former and the new priority, if they differ.
+    pub priority: Option<[f64; 2]>,
+    pub dropped: Vec<DroppedValue>,
+}
+
+/// A plan ends up in logs and comments, so it has no content of files.
+#[derive(Debug, Serialize)]
+pub struct ChangedFile {
+    pub path: String,
+    pub change: Change,
+}
+
+/// A value in Kong that the release has no field for.
+#[derive(Debug, Serialize)]
+pub struct DroppedValue {
+    pub scope: String,
+    pub path: String,
+    /// JSON.
+    pub old: String,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Removal {
+    pub plugin: String,
+    pub version: String,
+    /// How many Kong has now, including those that kctl does not manage. `None` if that is unknown.
+    pub configurations: Option<u32>,
+}
+
+impl Install {
+    pub fn is_downgrade(&self) -> bool {
+        version::compare(&self.to, &self.from) == Some(Ordering::Less)
+    }
+}
+
+/// # Errors
+/// What the leader would reject the installs for, such as `VERSION_CONFLICT`.
+pub async fn plan_installs(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    timing: Timing,
+    warnings: &mut Vec<String>,
+) -> Outcome<Vec<Install>> {
+    let mut installs = Vec::new();
+    for plugin in &changes.installs {
+        let current = changes.find_current(plugin.package.plugin.as_str());
+        installs.push(describe_install(ctx, &plugin.package, current, warnings).await?);
+    }
+
+    for (plugins, installs) in changes
+        .installs
+        .chunks(MAX_BATCH)
+        .zip(installs.chunks_mut(MAX_BATCH))
+    {
+        match request_dry_run(ctx, plugins, &changes.fresh_options()).await {
+            Ok(answers) => {
+                for (answer, install) in answers.into_iter().zip(installs) {
+                    warnings.extend(answer.warnings);
+                    // Files that the cluster knows keep the version of their first upload.
+                    if let Some(operation) = answer.operation {
+                        install.to = operation.version;
+                    }
+                }
+            }
+            Err(fault) if fault.code == Code::VERSION_CONFLICT => {
+                return Err(fault.hint(RAISE_VERSION).into());
+            }
+            Err(fault) => {
+                warnings.push(postpone(fault, timing)?);
+                for install in installs {
+                    let stored = catalogue::find_version(ctx, &install.plugin, &install.to).await;
+                    if stored.is_some_and(|stored| stored.digest != install.digest) {
+                        return Err(version_conflict(install).into());
+                    }
+                }
+            }
+        }
+    }
+    if installs.len() > MAX_BATCH {
+        warnings.push(format!(
+            "the releases go out {MAX_BATCH} at a time; a failure rolls back only those of its rollout"
+        ));
+    }
+    Ok(installs)
+}
+
+/// Turns a rejection into a warning, if it need not apply when the plan is applied.
+fn postpone(fault: Fault, timing: Timing) -> Result<String, Fault> {
+    if timing == Timing::Now || !matches!(fault.code, Code::ROLE_TOO_LOW | Code::PLUGIN_BUSY) {
+        return Err(fault);
+    }
+    Ok(format!(
+        "pins, signatures and nodes are not checked: {}",
+        fault.message
+    ))
+}
+
+async fn describe_install(
+    ctx: &CommandContext,
+    package: &Package,
+    current: Option<&PluginView>,
+    warnings: &mut Vec<String>,
+) -> Outcome<Install> {
+    let mut install = Install {
+        plugin: package.plugin.to_string(),
+        to: package.version.clone(),
+        digest: package.digest().to_string(),
+        ..Install::default()
+    };
+    let Some(current) = current else {
+        return Ok(install);
+    };
+    install.from.clone_from(&current.version);
+    if !current.target_nodes.is_empty() {
+        warnings.push(format!(
+            "{} is on some nodes only, and will be on all",
+            install.plugin
+        ));
+    }
+
+    match release::download(&ctx.client, &current.digest, &current.version).await {
+        Ok(former) => {
+            let diff = diff::compare(&former.into(), &package.clone().into())?;
+            let files = diff.files.into_iter().map(|file| ChangedFile {
+                path: file.path,
+                change: file.change,
+            });
+            install.files = files.collect();
+            install.fields = diff.fields;
+            install.priority = diff
+                .old
+                .priority
+                .zip(diff.new.priority)
+                .filter(|(old, new)| old != new)
+                .map(Into::into);
+        }
+        Err(fault) => warnings.push(format!(
+            "cannot show how {} changes: {}",
+            install.plugin, fault.message
+        )),
+    }
+    if install.from == install.to {
+        return Err(version_conflict(&install).into());
+    }
+    Ok(install)
+}
+
+fn version_conflict(install: &Install) -> Fault {
+    let Install {
+        plugin, to, files, ..
+    } = install;
+    let example = files
+        .first()
+        .map(|file| format!(" ({})", file.path))
+        .unwrap_or_default();
+    let message = format!(
+        "the code of {plugin} has changed{example}, but the cluster has a release {to} already"
+    );
+    Fault::new(Code::VERSION_CONFLICT, message).hint(RAISE_VERSION)
+}
+
+/// # Errors
+/// What the leader would reject a removal for.
+pub async fn plan_removals(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    timing: Timing,
+    warnings: &mut Vec<String>,
+) -> Outcome<Vec<Removal>> {
+    let mut removals = Vec::new();
+    for plugin in &changes.removals {
+        let preview = match ctx
+            .client
+            .unary(PluginApi::preview_remove, build_removal(changes, plugin))
+            .await
+        {
+            Ok(preview) => Some(preview),
+            Err(fault) => {
+                warnings.push(postpone(fault, timing)?);
+                None
+            }
+        };
+        removals.push(Removal {
+            plugin: plugin.clone(),
+            version: changes
+                .find_current(plugin)
+                .map(|view| view.version.clone())
+                .unwrap_or_default(),
+            configurations: preview
+                .filter(|preview| preview.unknown.is_none())
+                .map(|preview| preview.references),
+        });
+    }
+    Ok(removals)
+}
+
+/// A removal with the options of the installs, as far as a removal has them.
+pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
+    let install = changes.fresh_options().request;
+    RemoveRequest {
+        request_id: install.request_id,
+        plugin: plugin.to_owned(),
+        group: install.group,
+        target: install.target,
+        policy: install.policy.map(|policy| RolloutPolicy {
+            probes: Vec::new(),
+            accept: Vec::new(),
+            on_failure: String::new(),
+            ..policy
+        }),
+        reason: install.reason,
+        ..RemoveRequest::default()
+    }
+}

@@ -1,0 +1,310 @@
+//! Checks values against the schemas of releases that Kong does not have yet.
+//!
+//! A release meets two sets of values. It is loaded with those that Kong has now, which it
+//! *inherits*, and gets those of the files afterwards. It must accept both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_kong_config::schema::Schema;
+use kctl_kong_config::secret::{Secrets, contains_mask};
+use kctl_package::{KnownKong, LoadedPackage};
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::proto::v1::{
+    ComingSchema, ConfigComparison, ConfigProblem, ConfigsRequest, InheritedConfig,
+};
+use serde_json::{Value, json};
+
+use super::releases::{DroppedValue, Install};
+use crate::command_context::CommandContext;
+use crate::commands::config::plugins::PluginChanges;
+use crate::commands::plugin::install::InstallOptions;
+use crate::commands::plugin::install::check::find_kongs_to_lint_for;
+use crate::fail::Outcome;
+use crate::lint::{self, Objection, ValueVerdict};
+
+/// The schemas that the installs change, by plugin. Kong's own validator covers all others.
+#[derive(Default)]
+pub struct Schemas {
+    known: BTreeMap<String, NewSchema>,
+    /// Why each of the others is unknown.
+    deferred: BTreeMap<String, String>,
+}
+
+struct NewSchema {
+    loaded: LoadedPackage,
+    kong: KnownKong,
+    json: Value,
+    /// The fields whose rules only Kong has.
+    simulated: Vec<String>,
+}
+
+#[derive(Default)]
+pub struct Findings {
+    problems: Vec<ConfigProblem>,
+    pub warnings: Vec<String>,
+}
+
+impl Schemas {
+    pub async fn read(
+        ctx: &CommandContext,
+        changes: &PluginChanges,
+        installs: &[Install],
+    ) -> Outcome<Self> {
+        let mut schemas = Self::default();
+        if installs.is_empty() {
+            return Ok(schemas);
+        }
+        let InstallOptions { lint, request, .. } = &changes.options;
+        let kong: KnownKong = match lint.kong {
+            Some(kong) => kong.into(),
+            None => find_kongs_to_lint_for(ctx, &request.group).await?.remove(0),
+        };
+
+        for (plugin, install) in changes.installs.iter().zip(installs) {
+            let loaded = LoadedPackage::from(plugin.package.clone());
+            let reading = if lint.no_lint {
+                Err("--no-lint skips it".to_owned())
+            } else {
+                lint::read_schema(&loaded, &kong)?
+            };
+            let name = install.plugin.clone();
+            match reading {
+                Ok(read)
+                    if plugin.package.runtime().is_lua()
+                        && changes_none_of(install, &read.files) => {}
+                Ok(read) => {
+                    let schema = NewSchema {
+                        loaded,
+                        kong: kong.clone(),
+                        json: read.schema,
+                        simulated: read.simulated,
+                    };
+                    schemas.known.insert(name, schema);
+                }
+                Err(why) => {
+                    schemas
+                        .deferred
+                        .insert(name, format!("its schema is unknown: {why}"));
+                }
+            }
+        }
+        Ok(schemas)
+    }
+
+    pub fn defer_all(&mut self, why: &str) {
+        let known = std::mem::take(&mut self.known);
+        self.deferred
+            .extend(known.into_keys().map(|plugin| (plugin, why.to_owned())));
+    }
+
+    pub fn is_deferred(&self, plugin: &str) -> bool {
+        self.deferred.contains_key(plugin)
+    }
+
+    pub fn to_messages(&self) -> Vec<ComingSchema> {
+        self.known
+            .iter()
+            .map(|(plugin, schema)| ComingSchema {
+                plugin: plugin.clone(),
+                schema: schema.json.to_string(),
+            })
+            .collect()
+    }
+
+    /// Also lists the dropped values in `installs`, and permits in `options` those drops that the
+    /// files ask for.
+    pub fn validate(
+        &self,
+        request: &ConfigsRequest,
+        inherited: &[InheritedConfig],
+        installs: &mut [Install],
+        options: &mut InstallOptions,
+    ) -> Outcome<Findings> {
+        let mut findings = Findings::default();
+        for (plugin, why) in &self.deferred {
+            findings.warnings.push(format!(
+                "the values of {plugin} are checked only after its install, because {why}"
+            ));
+        }
+        for install in installs {
+            let Some(schema) = self.known.get(&install.plugin) else {
+                continue;
+            };
+            let inherited: Vec<_> = inherited
+                .iter()
+                .filter(|config| config.plugin == install.plugin)
+                .collect();
+            findings.check_requested(schema, request, install)?;
+            findings.check_inherited(schema, &inherited, install, options)?;
+
+            install.dropped = inherited
+                .iter()
+                .flat_map(|config| list_dropped(config))
+                .collect();
+            if !install.dropped.is_empty() {
+                options.drop_values.insert(install.plugin.clone());
+            }
+        }
+        Ok(findings)
+    }
+}
+
+/// Whether the install is an upgrade that leaves these files as they are.
+fn changes_none_of(install: &Install, files: &[String]) -> bool {
+    !install.files.is_empty() && install.files.iter().all(|file| !files.contains(&file.path))
+}
+
+fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> {
+    config.dropped.iter().map(|field| DroppedValue {
+        scope: config.scope.clone(),
+        path: field.path.clone(),
+        old: field.old.clone(),
+    })
+}
+
+impl NewSchema {
+    /// The verdict on each distinct configuration.
+    fn judge<'a>(
+        &self,
+        configs: impl Iterator<Item = &'a String>,
+    ) -> Outcome<BTreeMap<String, ValueVerdict>> {
+        let distinct = Vec::from_iter(BTreeSet::from_iter(configs.cloned()));
+        let verdicts = lint::validate_values(&self.loaded, &self.kong, &distinct)?;
+        let secrets = Secrets::new(Schema::parse(&self.json).ok().as_ref());
+
+        let mut by_config = BTreeMap::new();
+        for (config, mut verdict) in distinct.into_iter().zip(verdicts) {
+            let body =
+                json!({"config": serde_json::from_str::<Value>(&config).unwrap_or_default()});
+            // A mask stands for a value that only Kong has.
+            verdict.objections.retain(|objection| {
+                let pointer = format!("/{}", objection.path.replace('.', "/"));
+                !body.pointer(&pointer).is_some_and(contains_mask)
+            });
+            for objection in &mut verdict.objections {
+                objection.message = secrets.scrub(&body, &objection.message);
+            }
+            by_config.insert(config, verdict);
+        }
+        Ok(by_config)
+    }
+}
+
+impl Findings {
+    /// Leaves out the entries for which the comparison has a problem already, with better advice.
+    pub fn add_problems_to(&self, comparison: &mut ConfigComparison) {
+        let faulty: BTreeSet<_> = comparison
+            .problems
+            .iter()
+            .map(|problem| problem.index)
+            .collect();
+        for problem in &self.problems {
+            // A faulty entry is matched with nothing in Kong, so what it inherits is unknown.
+            let is_about_kong = problem.index.is_none();
+            if faulty.is_empty() || !(is_about_kong || faulty.contains(&problem.index)) {
+                comparison.problems.push(problem.clone());
+            }
+        }
+    }
+
+    fn check_requested(
+        &mut self,
+        schema: &NewSchema,
+        request: &ConfigsRequest,
+        install: &Install,
+    ) -> Outcome {
+        let Install { plugin, to, .. } = install;
+        let configs: Vec<_> = (0..)
+            .zip(&request.configs)
+            .filter(|(_, config)| config.plugin == *plugin)
+            .collect();
+        if !configs.is_empty() && !schema.simulated.is_empty() {
+            self.warnings.push(format!(
+                "only Kong can check {} of {plugin} {to}, after the install",
+                join_names(&schema.simulated)
+            ));
+        }
+
+        let verdicts = schema.judge(configs.iter().map(|(_, config)| &config.config))?;
+        let mut doubts = BTreeSet::new();
+        for (index, config) in configs {
+            let Some(verdict) = verdicts.get(&config.config) else {
+                continue;
+            };
+            if !verdict.is_certain && verdict.objections.is_empty() {
+                doubts.insert(format!(
+                    "a validator of {plugin} {to} needs Kong, and runs only after the install"
+                ));
+            }
+            for Objection { path, message } in &verdict.objections {
+                if verdict.is_certain {
+                    self.problems.push(ConfigProblem {
+                        code: Code::CONFIG_REJECTED.into(),
+                        message: message.clone(),
+                        index: Some(index),
+                        path: path.clone(),
+                        other: None,
+                    });
+                } else {
+                    doubts.insert(format!(
+                        "{plugin} {to} may reject {path} after the install: {message}"
+                    ));
+                }
+            }
+        }
+        self.warnings.extend(doubts);
+        Ok(())
+    }
+
+    fn check_inherited(
+        &mut self,
+        schema: &NewSchema,
+        inherited: &[&InheritedConfig],
+        install: &Install,
+        options: &InstallOptions,
+    ) -> Outcome {
+        let verdicts = schema.judge(inherited.iter().map(|config| &config.config))?;
+        let mut scopes_by_reason: BTreeMap<(String, bool), Vec<&str>> = BTreeMap::new();
+        for config in inherited {
+            let mut add = |reason, is_certain| {
+                scopes_by_reason
+                    .entry((reason, is_certain))
+                    .or_default()
+                    .push(&config.scope)
+            };
+            if let Some(verdict) = verdicts.get(&config.config) {
+                for Objection { path, message } in &verdict.objections {
+                    add(format!("{path}: {message}"), verdict.is_certain);
+                }
+            }
+            if !config.requested && !install.is_downgrade() {
+                for field in &config.dropped {
+                    add(format!("{}: unknown field", field.path), true);
+                }
+            }
+        }
+
+        // Only the nodes' preflight may stop a way back: Kong can have values that it does not show.
+        let may_stop = !options.request.force_config && !install.is_downgrade();
+        for ((reason, is_certain), scopes) in scopes_by_reason {
+            let verb = if is_certain { "rejects" } else { "may reject" };
+            let message = format!(
+                "{} {} starts with the values that Kong has now, and {verb} those of {}: {reason}",
+                install.plugin,
+                install.to,
+                join_names(&scopes)
+            );
+            if is_certain && may_stop {
+                self.problems.push(ConfigProblem {
+                    code: Code::CONFIG_BREAKS.into(),
+                    message,
+                    ..ConfigProblem::default()
+                });
+            } else {
+                self.warnings.push(message);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! A plan as a comment on a pull request.
+//!
+//! All text of users stands in one code block, where it can neither link, mention people nor embed
+//! HTML. The fence is longer than any run of backticks inside.
+
+use kctl_shared::plural;
+
+use super::DiffOutput;
+use super::text::join_lines;
+
+/// GitHub takes 65,536 characters in a comment. The fences need some of them.
+const MAX_BYTES: usize = 60_000;
+const MAX_LINE_CHARS: usize = 1_000;
+
+pub fn render(report: &DiffOutput) -> String {
+    let has_failed_rehearsal = report
+        .rehearsals
+        .as_ref()
+        .is_some_and(|rehearsals| rehearsals.has_failed);
+    let title = if !report.problems.is_empty() {
+        format!("✖ {}", plural::count(report.problems.len(), "problem"))
+    } else if has_failed_rehearsal {
+        "✖ the rehearsal did not pass".to_owned()
+    } else {
+        report.summarize()
+    };
+
+    // Warnings come first, so that a long plan does not push them out.
+    let mut lines: Vec<String> = report
+        .warnings
+        .iter()
+        .map(|warning| format!("▲ {warning}"))
+        .collect();
+    lines.extend(report.list_details());
+    lines.extend(report.list_notes());
+    format!("**kctl plan:** {title}\n{}", to_code_block(lines))
+}
+
+fn to_code_block(lines: Vec<String>) -> String {
+    if lines.is_empty() {
+        return String::new();
+    }
+    let mut body = String::new();
+    let mut omitted = lines.len();
+    for mut line in lines {
+        if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
+            line.replace_range(end.., "…");
+        }
+        let line = join_lines(&[line]);
+        if body.len() + line.len() > MAX_BYTES {
+            break;
+        }
+        body += &line;
+        omitted -= 1;
+    }
+
+    let longest_run = body
+        .split(|c| c != '`')
+        .map(str::len)
+        .max()
+        .unwrap_or_default();
+    let fence = "`".repeat(longest_run.max(2) + 1);
+    let mut text = format!("\n{fence}diff\n{body}{fence}\n");
+    if omitted > 0 {
+        text += &format!(
+            "\n{} left out; `kctl diff` shows all.\n",
+            plural::count(omitted, "more line")
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_text_can_leave_the_code_block() {
+        let block = to_code_block(vec!["a\n````\r@all <img>".to_owned()]);
+        assert_eq!(
+            block,
+            "\n`````diff\na\u{fffd}````\u{fffd}@all <img>\n`````\n"
+        );
+    }
+
+    #[test]
+    fn a_long_plan_fits_into_a_comment() {
+        let block = to_code_block(vec!["`".repeat(5_000); 100]);
+        assert!(block.len() < 65_536);
+        assert!(block.contains("41 more lines left out"));
+    }
+}

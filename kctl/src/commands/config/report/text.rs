@@ -1,0 +1,195 @@
+//! Words a plan for people. Each change begins with `+`, `~` or `-`, and its details are indented.
+
+use kctl_kong_config::compare::Action;
+use kctl_kong_config::deck::FilePosition;
+use kctl_shared::attention::join_names;
+use kctl_shared::plural;
+use kctl_shared::proto::v1::ConfigChange;
+
+use super::{DiffOutput, ProblemOutput};
+use crate::commands::config::plan::releases::{DroppedValue, Install, Removal};
+use crate::output::{adapt_suggestions, format_location};
+
+impl DiffOutput {
+    pub fn render(&self) -> String {
+        let mut lines = self.list_details();
+        if !self.problems.is_empty() {
+            return join_lines(&lines) + self.outcome;
+        }
+        lines.push(self.summarize());
+        lines.extend(self.list_notes());
+        join_lines(&lines)
+    }
+
+    /// The problems, or else the changes in the order in which they are made.
+    pub(super) fn list_details(&self) -> Vec<String> {
+        if !self.problems.is_empty() {
+            return self.problems.iter().flat_map(describe_problem).collect();
+        }
+        let mut lines: Vec<String> = self.installs.iter().flat_map(describe_install).collect();
+        lines.extend(
+            self.rehearsals
+                .iter()
+                .flat_map(|rehearsals| rehearsals.lines.clone()),
+        );
+        lines.extend(self.changes.iter().flat_map(describe_change));
+        lines.extend(self.removals.iter().map(describe_removal));
+        lines
+    }
+
+    /// For example `1 plugin to install, 2 to create; 5 as in Kong`. It has no text of users.
+    pub(super) fn summarize(&self) -> String {
+        let mut counts = Vec::new();
+        for (count, verb) in [
+            (self.installs.len(), "install"),
+            (self.removals.len(), "remove"),
+        ] {
+            if count > 0 {
+                counts.push(format!("{} to {verb}", plural::count(count, "plugin")));
+            }
+        }
+        let plugins = counts.join(", ");
+
+        counts.clear();
+        for action in [Action::Create, Action::Update, Action::Delete] {
+            let count = self
+                .changes
+                .iter()
+                .filter(|change| change.action == action)
+                .count();
+            if count > 0 {
+                counts.push(format!("{count} to {action}"));
+            }
+        }
+        let configs = if counts.is_empty() {
+            "no differences".to_owned()
+        } else {
+            counts.join(", ")
+        };
+        let unchanged = self.unchanged;
+        match (plugins.is_empty(), counts.is_empty()) {
+            (true, _) => format!("{configs}; {unchanged} as in Kong"),
+            (false, true) => format!("{plugins}. Configurations: {unchanged} as in Kong"),
+            (false, false) => {
+                format!("{plugins}. Configurations: {configs}; {unchanged} as in Kong")
+            }
+        }
+    }
+
+    /// What the plan leaves open, or to others.
+    pub(super) fn list_notes(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.after_installs > 0 {
+            let later = plural::count(self.after_installs, "configuration");
+            lines.push(format!("after the installs: {later} of these plugins"));
+        }
+        lines.extend(self.describe_unlisted());
+        if !self.from_deck.is_empty() {
+            lines.push(format!(
+                "decK must create first: {}",
+                join_names(&self.from_deck)
+            ));
+        }
+        if !self.left_alone.is_empty() {
+            // A kind is a key of the file, such as `routes`, so it is printed unchanged.
+            let others: Vec<_> = self
+                .left_alone
+                .iter()
+                .map(|(kind, n)| format!("{kind} ({n})"))
+                .collect();
+            lines.push(format!("left to decK: {}", others.join(", ")));
+        }
+        lines
+    }
+
+    pub fn describe_unlisted(&self) -> Option<String> {
+        (!self.unlisted.is_empty()).then(|| {
+            format!(
+                "installed, but not in the files: {}; to remove: --prune-plugins",
+                join_names(&self.unlisted)
+            )
+        })
+    }
+}
+
+/// Replaces control characters, so that a name or value can neither forge a line nor steer a
+/// terminal.
+pub(super) fn join_lines(lines: &[String]) -> String {
+    lines
+        .iter()
+        .map(|line| line.replace(char::is_control, "\u{fffd}") + "\n")
+        .collect()
+}
+
+fn describe_problem(problem: &ProblemOutput) -> [String; 2] {
+    let FilePosition { file, line, path } = &problem.place;
+    let place = format_location(file, *line);
+    let path = if path.is_empty() {
+        String::new()
+    } else {
+        format!("{path}: ")
+    };
+    [
+        format!("✖ {place}{path}{}", problem.message),
+        format!(
+            "    {}   {}",
+            problem.code,
+            adapt_suggestions(&problem.hint)
+        ),
+    ]
+}
+
+fn describe_install(install: &Install) -> Vec<String> {
+    let Install {
+        plugin, from, to, ..
+    } = install;
+    let mut lines = vec![match from.as_str() {
+        "" => format!("+ install {plugin} {to}"),
+        from => format!("~ install {plugin} {from} → {to}"),
+    }];
+    for file in &install.files {
+        lines.push(format!("    file  {} {}", file.change.sign(), file.path));
+    }
+    for field in &install.fields {
+        lines.push(format!("    field {}", field.line().trim()));
+    }
+    if let Some([old, new]) = install.priority {
+        lines.push(format!("    priority {old} → {new}"));
+    }
+    for DroppedValue { scope, path, old } in &install.dropped {
+        lines.push(format!("    drops {path} = {old}, {scope}"));
+    }
+    lines
+}
+
+fn describe_removal(removal: &Removal) -> String {
+    let configurations = match removal.configurations {
+        Some(0) => String::new(),
+        Some(count) => format!(
+            ", with its {} in Kong",
+            plural::count(count, "configuration")
+        ),
+        None => ", with all its configurations in Kong".to_owned(),
+    };
+    format!(
+        "- remove {} {}{configurations}",
+        removal.plugin, removal.version
+    )
+}
+
+fn describe_change(change: &ConfigChange) -> Vec<String> {
+    let sign = match Action::parse(&change.action) {
+        Some(Action::Create) => '+',
+        Some(Action::Delete) => '-',
+        _ => '~',
+    };
+    let mut lines = vec![format!("{sign} {}, {}", change.plugin, change.scope)];
+    for field in &change.fields {
+        lines.push(match sign {
+            '~' => format!("    {}: {} → {}", field.path, field.old, field.new),
+            '+' => format!("    {}: {}", field.path, field.new),
+            _ => continue,
+        });
+    }
+    lines
+}

@@ -1,0 +1,207 @@
+//! The plan file that `kctl diff --plan-out` writes and `kctl apply --plan` reads.
+//!
+//! It holds the request, the releases with their files, and fingerprints of what was compared. So
+//! `apply` needs no sources, and rejects the plan if Kong has changed since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use kctl_package::Package;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{ConfigsRequest, RockOrigin};
+use serde::{Deserialize, Serialize};
+
+use super::environment::EnvValues;
+use super::files::Files;
+use super::plan::Plan;
+use super::plugins::PluginChanges;
+use crate::commands::plugin::install::check::CheckedPlugin;
+use crate::fail::Outcome;
+use crate::file;
+
+/// The format of a plan that changes only configurations, in Kong as it is.
+const COMPARISON_FORMAT: u32 = 1;
+/// The format of a plan that changes plugins or waits for decK. An older kctl must reject it.
+const FORECAST_FORMAT: u32 = 2;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedPlan {
+    /// Version of the file's format.
+    kctl_plan: u32,
+    pub fingerprint: String,
+    pub request: ConfigsRequest,
+    /// The values to mask. They are saved because the variables may not be set for `apply`.
+    #[serde(default)]
+    pub env_values: EnvValues,
+    #[serde(default)]
+    plugins: SavedPlugins,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct SavedPlugins {
+    /// The digest of each listed or removed plugin when the plan was made, if it was installed.
+    installed: BTreeMap<String, Option<String>>,
+    installs: Vec<SavedRelease>,
+    removals: Vec<String>,
+    force_config: bool,
+    no_lint: bool,
+    allow_shadow: BTreeSet<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SavedRelease {
+    plugin: String,
+    version: String,
+    digest: String,
+    signature: String,
+    origin: Option<RockOrigin>,
+    libraries: Vec<RockOrigin>,
+    /// In Base64.
+    artifact: String,
+}
+
+impl SavedRelease {
+    fn new(CheckedPlugin { package, signature }: &CheckedPlugin) -> Self {
+        Self {
+            plugin: package.plugin.to_string(),
+            version: package.version.clone(),
+            digest: package.digest().to_string(),
+            signature: signature.clone(),
+            origin: package.origin.clone(),
+            libraries: package.libraries.clone(),
+            artifact: BASE64.encode(package.to_artifact()),
+        }
+    }
+
+    fn unpack(&self) -> Result<CheckedPlugin, Fault> {
+        let bytes = BASE64.decode(&self.artifact).unwrap_or_default();
+        let package = Package::from_artifact(&bytes)
+            .ok()
+            .filter(|package| package.digest().to_string() == self.digest)
+            .ok_or_else(|| {
+                let message = format!(
+                    "the files of {} in the plan do not have the digest {}",
+                    self.plugin, self.digest
+                );
+                Fault::new(Code::CONFIG_PLAN_INVALID, message).hint(NEW_PLAN)
+            })?;
+        Ok(CheckedPlugin {
+            package: Package {
+                version: self.version.clone(),
+                origin: self.origin.clone(),
+                libraries: self.libraries.clone(),
+                ..package
+            },
+            signature: self.signature.clone(),
+        })
+    }
+}
+
+impl SavedPlan {
+    /// Whether its fingerprint is that of a [`Plan`], rather than of a plain comparison.
+    pub fn is_forecast(&self) -> bool {
+        self.kctl_plan == FORECAST_FORMAT
+    }
+
+    /// Fills `changes` with the plan's installs and removals.
+    ///
+    /// # Errors
+    /// `CONFIG_PLAN_OUTDATED`, `CONFIG_PLAN_INVALID`.
+    pub fn restore(&self, changes: &mut PluginChanges) -> Result<(), Fault> {
+        let saved = &self.plugins;
+        for (plugin, digest) in &saved.installed {
+            if find_digest(changes, plugin) != *digest {
+                return Err(outdated(&format!("the release of {plugin}")));
+            }
+        }
+        changes.installs = saved
+            .installs
+            .iter()
+            .map(SavedRelease::unpack)
+            .collect::<Result<_, _>>()?;
+        changes.removals.clone_from(&saved.removals);
+        changes.options.request.force_config = saved.force_config;
+        changes.options.lint.no_lint = saved.no_lint;
+        changes.options.allow_shadow.clone_from(&saved.allow_shadow);
+        Ok(())
+    }
+}
+
+const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";
+
+pub fn outdated(what: &str) -> Fault {
+    Fault::new(
+        Code::CONFIG_PLAN_OUTDATED,
+        format!("{what} changed since the plan was made"),
+    )
+    .hint(NEW_PLAN)
+}
+
+fn find_digest(changes: &PluginChanges, plugin: &str) -> Option<String> {
+    Some(changes.find_current(plugin)?.digest.clone())
+}
+
+/// Only the user can read the file, because it has the secret values of the request.
+pub fn save(path: &Path, files: &Files, changes: &PluginChanges, plan: &Plan) -> Outcome {
+    let (format, fingerprint) = if changes.is_empty() && plan.report.from_deck.is_empty() {
+        (COMPARISON_FORMAT, &plan.report.fingerprint)
+    } else {
+        (FORECAST_FORMAT, &plan.fingerprint)
+    };
+    if fingerprint.is_empty() {
+        let message = "a plan with releases needs feature level 5 on the members and an agent";
+        return Err(Fault::new(Code::FEATURE_LEVEL, message)
+            .hint("finish the upgrade: kctl status")
+            .into());
+    }
+    let names = changes.listed.iter().chain(&changes.removals);
+    let plan = SavedPlan {
+        kctl_plan: format,
+        fingerprint: fingerprint.clone(),
+        request: files.request.clone(),
+        env_values: files.env_values.clone(),
+        plugins: SavedPlugins {
+            installed: names
+                .map(|name| (name.clone(), find_digest(changes, name)))
+                .collect(),
+            installs: changes.installs.iter().map(SavedRelease::new).collect(),
+            removals: changes.removals.clone(),
+            force_config: changes.options.request.force_config,
+            no_lint: changes.options.lint.no_lint,
+            allow_shadow: changes.options.allow_shadow.clone(),
+        },
+    };
+    let write_error = |error: std::io::Error| {
+        Fault::new(
+            Code::CONFIG_PLAN_INVALID,
+            format!("cannot write {}: {error}", path.display()),
+        )
+        .hint("choose a new file in a directory that you can write to")
+    };
+    let text =
+        serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    Ok(file::create(path, 0o600, &text).map_err(write_error)?)
+}
+
+/// # Errors
+/// `CONFIG_PLAN_INVALID`.
+pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
+    let invalid = |why: String| {
+        Fault::new(
+            Code::CONFIG_PLAN_INVALID,
+            format!("{}: {why}", path.display()),
+        )
+        .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
+    };
+    let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;
+    let plan: SavedPlan =
+        serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
+    if [COMPARISON_FORMAT, FORECAST_FORMAT].contains(&plan.kctl_plan) {
+        Ok(plan)
+    } else {
+        Err(invalid("another version of kctl wrote it".into()))
+    }
+}

@@ -1,0 +1,128 @@
+//! `kctl plugin prune`: deletes releases from the control plane.
+
+use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
+use kctl_shared::plural;
+use kctl_shared::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
+use kctl_shared::size::format_size;
+
+use super::catalogue::split_reference;
+use crate::cli::PruneArgs;
+use crate::client::PluginApi;
+use crate::command_context::CommandContext;
+use crate::confirmation;
+use crate::fail::{CliError, Outcome};
+use crate::output::{Printer, build_table};
+
+pub async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
+    let (name, version) = split_reference(args.release.as_deref().unwrap_or_default())?;
+    if version.is_some() == args.keep.is_some() {
+        return Err(CliError::usage(
+            Code::TARGET_REQUIRED,
+            "prune needs either NAME@VERSION or --keep N",
+            "list all releases: kctl plugin prune --keep 0 --dry-run",
+        ));
+    }
+    ctx.client
+        .require_level(Level::FIVE, "pruning releases")
+        .await?;
+
+    let dry_run = args.change.dry_run;
+    let request = PruneRequest {
+        name: name.to_owned(),
+        version: version.unwrap_or_default().to_owned(),
+        keep: args.keep,
+        give_up_undo: args.give_up_undo,
+        reason: args.change.reason.text,
+        dry_run,
+    };
+    if !args.yes && !dry_run {
+        confirm(ctx, &request).await?;
+    }
+
+    let response = ctx.client.unary(PluginApi::prune, request).await?;
+    let names: Vec<String> = response.pruned.iter().map(name_of).collect();
+    ctx.printer.print_value(&response, &names.join("\n"), || {
+        render(&ctx.printer, &response, dry_run)
+    })
+}
+
+async fn confirm(ctx: &CommandContext, request: &PruneRequest) -> Outcome {
+    let dry_run = true;
+    let preview = ctx
+        .client
+        .unary(
+            PluginApi::prune,
+            PruneRequest {
+                dry_run,
+                ..request.clone()
+            },
+        )
+        .await?;
+    if preview.pruned.is_empty() {
+        return Ok(());
+    }
+    confirmation::ensure_terminal("deleting releases")?;
+    eprint!("{}", render(&ctx.printer, &preview, dry_run));
+    confirmation::require_typed_word("yes", "yes")
+}
+
+fn name_of(release: &ReleaseView) -> String {
+    format!("{}@{}", release.plugin, release.version)
+}
+
+fn render(printer: &Printer, response: &PruneResponse, dry_run: bool) -> String {
+    let row = |release: &ReleaseView, result: String| {
+        vec![name_of(release), format_size(release.size), result]
+    };
+    let result = if dry_run { "to delete" } else { "deleted" };
+    let mut rows: Vec<_> = response
+        .pruned
+        .iter()
+        .map(|release| row(release, result.to_owned()))
+        .collect();
+    for needed in &response.needed {
+        rows.extend(
+            needed
+                .release
+                .iter()
+                .map(|release| row(release, format!("kept: {}", needed.reason))),
+        );
+    }
+
+    let mut text = String::new();
+    if !rows.is_empty() {
+        text += &printer.render_table(&build_table(
+            &["RELEASE", "SIZE", "RESULT"],
+            rows.into_iter(),
+        ));
+    }
+    text + &summarize(response, dry_run)
+}
+
+fn summarize(response: &PruneResponse, dry_run: bool) -> String {
+    if response.pruned.is_empty() {
+        return "nothing to prune\n".to_owned();
+    }
+    let releases = plural::count(response.pruned.len(), "release");
+    let size = format_size(response.pruned.iter().map(|release| release.size).sum());
+    if dry_run {
+        return format!("{releases} to delete, {size} on each member\n");
+    }
+    let pending: Vec<String> = response
+        .pending_members
+        .iter()
+        .map(u64::to_string)
+        .collect();
+    if pending.is_empty() {
+        return format!(
+            "✔ pruned {releases}, {size} on each member. Earlier backups still have the files.\n"
+        );
+    }
+    format!(
+        "▲ pruned {releases}, {size}. The files leave {} {} later: once it answers, \
+         and no upload or backup uses them. Earlier backups keep them.\n",
+        plural::noun(pending.len(), "member"),
+        pending.join(", ")
+    )
+}

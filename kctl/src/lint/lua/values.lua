@@ -1,0 +1,109 @@
+-- Loads a plugin's schema, and validates configurations with it. Gives host.inspected the JSON of a `Validation`
+-- (values.rs), or the reason why the schema is unknown.
+local host, env, meta = ...
+local describing = host.prelude("own:describing")(host, env, meta)
+local doubt, to_json = env.doubt, describing.to_json
+
+doubt.level = doubt.NONE
+local loaded, why = describing.load("schema")
+if loaded and doubt.level == doubt.GUESSED then
+  why = "it depends on " .. tostring(doubt.cause) .. ", which only Kong has"
+elseif loaded and loaded.name == nil then
+  why = "it has the format from before Kong 1.0"
+end
+if why then
+  return host.inspected(to_json({ Err = why }))
+end
+
+local simulated = {}
+
+-- Copies a field's definition without what comes from libraries that the linter lacks. Such a field takes any value.
+local function keep_known(field, path, depth)
+  if depth > describing.MAX_DEPTH or doubt.is_standin(field) or type(field) ~= "table" then
+    simulated[#simulated + 1] = path
+    return { type = "json" }
+  end
+  local known = {}
+  for name, value in pairs(field) do
+    if name == "elements" or name == "keys" or name == "values" then
+      known[name] = keep_known(value, path, depth + 1)
+    elseif doubt.is_standin(value) and (name == "fields" or name == "type" or name == "default") then
+      return keep_known(value, path, depth)
+    elseif doubt.is_standin(value) then
+      simulated[#simulated + 1] = path
+    elseif name == "fields" then
+      known.fields = {}
+      for index, entry in ipairs(value) do
+        if doubt.is_standin(entry) then
+          return keep_known(entry, path, depth)
+        end
+        local key, inner = next(entry)
+        known.fields[index] = { [key] = keep_known(inner, path == "" and key or path .. "." .. key, depth + 1) }
+      end
+    else
+      known[name] = value
+    end
+  end
+  return known
+end
+
+local schema = keep_known(loaded, "", 0)
+local config_field
+for _, entry in ipairs(schema.fields or {}) do
+  config_field = config_field or entry.config
+end
+if not (config_field and config_field.fields) then
+  return host.inspected(to_json({ Err = "its fields come from a module that only Kong has" }))
+end
+
+local records, validation = require("kong.standin.records"), require("kong.standin.validation")
+
+local function validate(config)
+  local entity, errors = records.complete(schema, { config = config }, "insert")
+  return errors or validation.record(schema, entity, true)
+end
+
+-- Flattens the errors, which are nested like the values. Kong's Admin API counts list items from 0.
+local function collect(objections, path, errors)
+  if type(errors) ~= "table" then
+    objections[#objections + 1] = { path = path, message = tostring(errors) }
+    return
+  end
+  for key, inner in pairs(errors) do
+    if key == "@entity" then
+      collect(objections, path, table.concat(inner, "; "))
+    else
+      collect(objections, path .. "." .. (type(key) == "number" and key - 1 or key), inner)
+    end
+  end
+end
+
+local verdicts = {}
+for index, text in ipairs(host.configs) do
+  -- This renews the budget of instructions.
+  host.loading("")
+  doubt.level = doubt.NONE
+  local objections = {}
+  local has_run, problem = env.raw_pcall(function()
+    local errors = validate(host.json_decode(text)) or {}
+    collect(objections, "config", errors.config or {})
+    collect(objections, "config", { ["@entity"] = errors["@entity"] })
+  end)
+  if not has_run then
+    objections = { { path = "config", message = "a validator failed: " .. tostring(problem) } }
+  end
+  verdicts[index] = { objections = objections, is_certain = has_run and doubt.level == doubt.NONE }
+end
+
+local files = {}
+for file in pairs(env.ran) do
+  files[#files + 1] = file
+end
+host.inspected(describing.json_object({
+  Ok = describing.json_object({
+    schema = to_json({ fields = schema.fields }),
+    files = to_json(files),
+    simulated = to_json(simulated),
+    verdicts = to_json(verdicts),
+  }),
+}))

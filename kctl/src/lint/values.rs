@@ -1,0 +1,89 @@
+//! Validates configurations with the schema of a release that no Kong has loaded yet.
+
+use kctl_package::{KnownKong, LoadedPackage};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::inspect::run_and_parse;
+use super::job::Job;
+use super::{check, go_plugin};
+
+/// As many as fit well into the time limit of one child process.
+const CONFIGS_PER_CHILD: usize = 500;
+
+/// What `lua/values.lua` found.
+#[derive(Debug, Deserialize)]
+pub struct Validation {
+    /// As Kong's Admin API would show it.
+    pub schema: Value,
+    /// The files of the release that ran.
+    pub files: Vec<String>,
+    /// Fields whose rules come from modules that the linter lacks.
+    pub simulated: Vec<String>,
+    verdicts: Vec<ValueVerdict>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct ValueVerdict {
+    pub objections: Vec<Objection>,
+    /// No rule that the linter only imitates had a part in it.
+    pub is_certain: bool,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Objection {
+    /// Like `config.redis.port`.
+    pub path: String,
+    pub message: String,
+}
+
+/// Returns the reason instead if only a Kong can load the schema.
+///
+/// # Errors
+/// Those of starting a process.
+pub fn read_schema(
+    loaded: &LoadedPackage,
+    kong: &KnownKong,
+) -> std::io::Result<Result<Validation, String>> {
+    run(loaded, kong, &[])
+}
+
+/// Returns a verdict for each of `configs`, which are JSON objects.
+///
+/// # Errors
+/// Those of starting a process.
+pub fn validate_values(
+    loaded: &LoadedPackage,
+    kong: &KnownKong,
+    configs: &[String],
+) -> std::io::Result<Vec<ValueVerdict>> {
+    let mut verdicts = Vec::new();
+    for chunk in configs.chunks(CONFIGS_PER_CHILD) {
+        match run(loaded, kong, chunk)? {
+            Ok(validation) => verdicts.extend(validation.verdicts),
+            Err(message) => {
+                let objection = Objection {
+                    path: "config".to_owned(),
+                    message,
+                };
+                let verdict = ValueVerdict {
+                    objections: vec![objection],
+                    is_certain: false,
+                };
+                verdicts.extend(vec![verdict; chunk.len()]);
+            }
+        }
+    }
+    Ok(verdicts)
+}
+
+fn run(
+    loaded: &LoadedPackage,
+    kong: &KnownKong,
+    configs: &[String],
+) -> std::io::Result<Result<Validation, String>> {
+    let lua = go_plugin::as_lua(loaded);
+    let (mut job, files) = check::build_job(lua.as_ref().unwrap_or(loaded), kong);
+    job.configs = configs.to_vec();
+    Ok(run_and_parse(&Job::Validate(job), &files)?.unwrap_or_else(Err))
+}

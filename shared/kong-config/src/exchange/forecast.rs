@@ -1,0 +1,274 @@
+//! Turns a snapshot of Kong into the Kong that a plan will meet: with the schemas of releases that
+//! are yet to be installed, and with the routes, services and consumers that decK is yet to create.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::KongSnapshot;
+use crate::PackedJson;
+use crate::canonical::{canonicalize, minimize};
+use crate::compare::{Row, named_id};
+use crate::fit::{find_losses, fit};
+use crate::schema::{Kind, Record, Schema};
+use crate::scope::{Index, Object, Objects, ResolveError, Route, ScopeKind, by_custom_id};
+use crate::secret::Secrets;
+
+/// What will have changed in Kong before a request is applied.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Assumptions {
+    /// By plugin, as [`Schema::parse`] reads them.
+    pub schemas: BTreeMap<String, Value>,
+    pub objects: Vec<DeclaredObject>,
+}
+
+/// A service, route, consumer or consumer group of a decK file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredObject {
+    pub kind: ScopeKind,
+    pub name: Option<String>,
+    pub id: Option<String>,
+    pub custom_id: Option<String>,
+}
+
+/// How the assumed Kong differs from the real one.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Forecast {
+    /// The objects that Kong lacks, such as `route r-7`.
+    pub awaited: Vec<String>,
+    pub inherited: Vec<InheritedConfig>,
+}
+
+/// A configuration in Kong as a coming release finds it. Secrets are masked.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InheritedConfig {
+    pub id: String,
+    pub plugin: String,
+    /// For people.
+    pub scope: String,
+    pub config: PackedJson,
+    /// By path: the values that the release has no fields for, except defaults.
+    pub dropped: BTreeMap<String, Value>,
+}
+
+impl DeclaredObject {
+    /// The texts with which a plugin can refer to it, the usual one first.
+    pub fn references(&self) -> impl Iterator<Item = String> {
+        let prefixed = self.custom_id.as_deref().map(by_custom_id);
+        [
+            self.name.clone(),
+            self.id.clone(),
+            prefixed,
+            self.custom_id.clone(),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// Adds it, or renames the object that has its id.
+    fn add_to(&self, objects: &mut Objects, reference: &str) {
+        let id = match &self.id {
+            Some(id) => id.to_ascii_lowercase(),
+            None => named_id(self.kind.as_str(), reference),
+        };
+        let name = self.name.clone();
+        let list = match self.kind {
+            ScopeKind::Service => &mut objects.services,
+            ScopeKind::Consumer => &mut objects.consumers,
+            ScopeKind::ConsumerGroup => &mut objects.consumer_groups,
+            ScopeKind::Route => {
+                return objects.routes.push(Route {
+                    id,
+                    name,
+                    service: None,
+                    protocols: Box::default(),
+                });
+            }
+        };
+        list.push(Object {
+            id,
+            name,
+            custom_id: self.custom_id.clone(),
+        });
+    }
+}
+
+impl Assumptions {
+    pub fn is_empty(&self) -> bool {
+        self.schemas.is_empty() && self.objects.is_empty()
+    }
+
+    /// With `is_blind`, the snapshot loses the secrets of the changed plugins. The caller supplies
+    /// the schemas, and could otherwise read or guess a secret through an alias or a default.
+    pub fn apply_to(
+        &self,
+        kong: &mut KongSnapshot,
+        secret_fields: &BTreeMap<String, BTreeSet<String>>,
+        is_blind: bool,
+    ) -> Forecast {
+        let awaited = self.add_missing_objects(&mut kong.objects);
+        let mut inherited = Vec::new();
+        for (plugin, json) in &self.schemas {
+            if let Ok(mut schema) = Schema::parse(json) {
+                schema.secrets = secret_fields.get(plugin).cloned().unwrap_or_default();
+                inherited.extend(replace_schema(kong, plugin, schema, is_blind));
+            }
+        }
+        Forecast { awaited, inherited }
+    }
+
+    fn add_missing_objects(&self, objects: &mut Objects) -> Vec<String> {
+        if self.objects.is_empty() {
+            return Vec::new();
+        }
+        let index = Index::new(objects);
+        let mut missing = BTreeMap::new();
+        for object in &self.objects {
+            if let Some(reference) = object.references().next()
+                && index.find(object.kind, &reference) == Err(ResolveError::Unknown)
+            {
+                missing.insert((object.kind, reference), object);
+            }
+        }
+
+        let mut awaited = Vec::new();
+        for ((kind, reference), object) in missing {
+            object.add_to(objects, &reference);
+            awaited.push(format!("{} {reference}", kind.display_name()));
+        }
+        awaited
+    }
+}
+
+fn replace_schema(
+    kong: &mut KongSnapshot,
+    plugin: &str,
+    mut coming: Schema,
+    is_blind: bool,
+) -> Vec<InheritedConfig> {
+    let Some(running) = kong.schemas.remove(plugin) else {
+        // Nothing tells which values of leftover configurations are secret.
+        for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
+            write_config(row, Secrets::all().masked_config(read_config(row)).unpack());
+        }
+        kong.schemas.insert(plugin.to_owned(), coming);
+        return Vec::new();
+    };
+    let running_secrets = Secrets::new(Some(&running));
+    coming.secrets.extend(running_secrets.paths());
+    fill_in_unknown_types(&mut coming.config, &running.config);
+    let all_secrets = Secrets::new(Some(&coming));
+
+    let index = Index::new(&kong.objects);
+    let mut inherited = Vec::new();
+    for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
+        let mut chosen = minimize(&running, &read_config(row));
+        if is_blind {
+            chosen = running_secrets.masked_config(chosen).unpack();
+        }
+        let losses = find_losses(&running, &coming, &chosen);
+        // Kong has stored the defaults of the running release, and keeps them.
+        let mut config = canonicalize(&running, &chosen);
+        fit(&coming, &mut config);
+        write_config(row, config.clone());
+
+        inherited.push(InheritedConfig {
+            id: row.id.clone(),
+            plugin: plugin.to_owned(),
+            scope: index.to_portable(&row.scope).describe(),
+            config: all_secrets.masked_config(config),
+            dropped: losses
+                .into_iter()
+                .filter(|loss| !loss.is_default)
+                .map(|loss| (loss.path, loss.value))
+                .collect(),
+        });
+    }
+    kong.schemas.insert(plugin.to_owned(), coming);
+    inherited
+}
+
+/// A schema that was read without Kong has no types for the fields that it takes from Kong's
+/// modules. They are most likely those of the running release.
+fn fill_in_unknown_types(coming: &mut Record, running: &Record) {
+    for (name, field) in &mut coming.fields {
+        let Some(known) = running.fields.get(name) else {
+            continue;
+        };
+        match (&mut field.kind, &known.kind) {
+            (Kind::Record(coming), Kind::Record(running)) => fill_in_unknown_types(coming, running),
+            (Kind::Any, _) => *field = known.clone(),
+            _ => {}
+        }
+    }
+}
+
+fn read_config(row: &Row) -> Map<String, Value> {
+    match row.fields.unpack().remove("config") {
+        Some(Value::Object(config)) => config,
+        _ => Map::new(),
+    }
+}
+
+fn write_config(row: &mut Row, config: Map<String, Value>) {
+    let mut fields = row.fields.unpack();
+    fields.insert("config".to_owned(), config.into());
+    row.fields = fields.into();
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn schema(fields: Value) -> Value {
+        json!({"fields": [{"config": {"type": "record", "fields": fields}}]})
+    }
+
+    /// Assumes `coming` for a Kong that has one configuration with a secret.
+    fn forecast(coming: Value, is_blind: bool) -> (KongSnapshot, InheritedConfig) {
+        let running = schema(json!([
+            {"token": {"type": "string", "referenceable": true}},
+            {"limit": {"type": "integer", "default": 5}},
+            {"burst": {"type": "integer", "default": 1}},
+        ]));
+        let mut kong = KongSnapshot::default();
+        kong.schemas
+            .insert("p".into(), Schema::parse(&running).unwrap());
+        let config = json!({"token": "hunter2", "limit": 9, "burst": 1});
+        kong.add_row(&json!({"id": "1", "name": "p", "config": config}));
+        let assumptions = Assumptions {
+            schemas: [("p".to_owned(), schema(coming))].into(),
+            objects: Vec::new(),
+        };
+        let mut forecast = assumptions.apply_to(&mut kong, &BTreeMap::new(), is_blind);
+        (kong, forecast.inherited.remove(0))
+    }
+
+    #[test]
+    fn dropped_values_are_listed_without_defaults_and_secrets() {
+        let (_, inherited) = forecast(json!([]), false);
+        assert_eq!(
+            json!(inherited.dropped),
+            json!({"config.limit": 9, "config.token": "****"})
+        );
+    }
+
+    #[test]
+    fn a_callers_schema_cannot_unmark_a_secret() {
+        let (kong, inherited) = forecast(json!([{"token": {"type": "string"}}]), false);
+        assert_eq!(inherited.config.to_value(), json!({"token": "****"}));
+        assert!(kong.schemas["p"].secrets.contains("config.token"));
+    }
+
+    #[test]
+    fn a_blind_comparison_never_sees_the_secret() {
+        let (kong, _) = forecast(
+            json!([{"token": {"type": "string", "default": "hunter2"}}]),
+            true,
+        );
+        assert_eq!(read_config(&kong.rows[0])["token"], "****");
+    }
+}

@@ -1,0 +1,208 @@
+//! Deleting releases, lost files and full disks (docs/plugins.md, docs/monitoring.md).
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::daemon::{Daemon, prepend};
+use kctl_tests::kong_nodes::str_field;
+use kctl_tests::process::{kill, stop};
+use kctl_tests::small_filesystem::SmallFilesystem;
+use kctl_tests::{plugins, until};
+use serde_json::Value;
+
+use crate::fixtures::output::{assert_contains, wait_for_status};
+
+/// Installs a release of `geo` that contains the text `key-of-VERSION`.
+fn install(cluster: &Cluster, version: &str) {
+    let source = plugins::with_code(
+        cluster.temp(),
+        "geo",
+        version,
+        &format!("-- key-of-{version}"),
+    );
+    run(
+        cluster,
+        &format!(
+            "plugin install {} --all-nodes --allow-downgrade",
+            source.display()
+        ),
+    )
+    .ok();
+}
+
+fn start_with_three_releases(members: usize) -> Cluster {
+    let cluster = Cluster::start_with(members, 1, &["--no-restart"]);
+    for version in ["1.0.0", "2.0.0", "3.0.0"] {
+        install(&cluster, version);
+    }
+    cluster
+}
+
+fn run(cluster: &Cluster, line: &str) -> KctlOutput {
+    let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
+    command.current_dir(cluster.temp()).output().unwrap().into()
+}
+
+/// The files in or below `path` that contain the release's text.
+fn find_copies(path: &Path, version: &str) -> Vec<PathBuf> {
+    let output = Command::new("grep")
+        .args(["-rlF", &format!("key-of-{version}")])
+        .arg(path)
+        .output()
+        .unwrap();
+    String::from_utf8(output.stdout)
+        .unwrap()
+        .lines()
+        .map(PathBuf::from)
+        .collect()
+}
+
+fn path_of<'a>(daemon: &'a Value, key: &str) -> &'a Path {
+    Path::new(str_field(daemon, key))
+}
+
+#[test]
+fn a_pruned_release_leaves_backups_and_a_member_that_was_down() {
+    let cluster = start_with_three_releases(3);
+    let members = cluster.dir.join("members");
+    until("three copies", || {
+        (find_copies(&members, "1.0.0").len() == 3).then_some(())
+    });
+    let follower = cluster.follower();
+    kill(&follower["pid"]);
+
+    assert_contains(
+        &run(&cluster, "plugin prune --keep 1 --dry-run").ok(),
+        "1 release to delete",
+    );
+    assert_eq!(find_copies(&members, "1.0.0").len(), 3);
+    let result = run(&cluster, "plugin prune --keep 1 -y").ok();
+    assert_contains(&result, "kept: the next undo");
+    assert_contains(&result, &format!("leave member {} later", follower["id"]));
+    assert_eq!(find_copies(&members, "1.0.0").len(), 1);
+
+    run(&cluster, "cluster backup backup.tar").ok();
+    let backup = cluster.temp().join("backup.tar");
+    assert_eq!(find_copies(&backup, "1.0.0").len(), 0);
+    assert_eq!(find_copies(&backup, "2.0.0").len(), 1);
+
+    let _follower = Daemon::member(path_of(&follower, "config"));
+    until("no copy", || {
+        find_copies(&members, "1.0.0").is_empty().then_some(())
+    });
+    assert_contains(&run(&cluster, "plugin history geo").ok(), "1.0.0 (pruned)");
+    assert_contains(&run(&cluster, "audit").ok(), "release.prune");
+    run(&cluster, "plugin undo geo --all-nodes -y").ok();
+}
+
+#[test]
+fn only_the_undo_can_be_given_up() {
+    let cluster = start_with_three_releases(1);
+    run(&cluster, "plugin prune geo@3.0.0 -y --give-up-undo").fails_with("group default runs it");
+    run(&cluster, "plugin prune geo@2.0.0 -y").fails_with("--give-up-undo");
+    run(&cluster, "plugin prune geo@2.0.0 -y --give-up-undo").ok();
+    run(&cluster, "plugin pull geo@2.0.0").fails_with("ARTIFACT_NOT_FOUND");
+    run(&cluster, "plugin undo geo --all-nodes -y").fails_with("2.0.0 of revision 2 was pruned");
+
+    run(
+        &cluster,
+        "plugin undo geo --to 1 --all-nodes -y --pause-after canary --detach",
+    )
+    .ok();
+    run(&cluster, "plugin prune geo@1.0.0 -y --give-up-undo").fails_with("uses it");
+}
+
+#[test]
+fn an_install_beside_a_prune_keeps_its_release() {
+    let cluster = start_with_three_releases(3);
+    for version in ["1.0.0", "2.0.0", "3.0.0"] {
+        std::thread::scope(|scope| {
+            // Either may come first, so the prune may be rejected.
+            scope.spawn(|| run(&cluster, &format!("plugin prune geo@{version} -y")));
+            install(&cluster, version);
+        });
+        assert!(find_copies(&cluster.dir.join("members"), version).len() >= 2);
+    }
+}
+
+#[test]
+fn a_lost_release_is_named_and_stops_backups_until_it_is_pruned() {
+    let cluster = start_with_three_releases(1);
+    fs::remove_file(&find_copies(&cluster.dir.join("members"), "1.0.0")[0]).unwrap();
+    wait_for_status(&cluster, "the files of geo 1.0.0");
+    run(&cluster, "cluster backup backup.tar").fails_with("kctl plugin prune geo@1.0.0");
+
+    run(&cluster, "plugin prune geo@1.0.0 -y").ok();
+    run(&cluster, "cluster backup backup.tar").ok();
+    wait_for_status(&cluster, "Nothing needs attention");
+}
+
+#[test]
+fn keep_releases_prunes_all_that_nothing_needs() {
+    let cluster = start_with_three_releases(1);
+    let member = &cluster.members()[0];
+    stop(&member["pid"]);
+    let config = path_of(member, "config");
+    prepend(config, "keep_releases = 1\n");
+    let _member = Daemon::member(config);
+
+    let data_dir = path_of(member, "data_dir");
+    until("the oldest release to go", || {
+        find_copies(data_dir, "1.0.0").is_empty().then_some(())
+    });
+    assert_eq!(find_copies(data_dir, "2.0.0").len(), 1);
+}
+
+fn move_to_small_disk(directory: &Path) -> Option<SmallFilesystem> {
+    let former = directory.with_extension("former");
+    fs::rename(directory, &former).unwrap();
+    let disk = SmallFilesystem::mount(directory, "size=200m")?;
+    let status = Command::new("cp")
+        .arg("-aT")
+        .args([&former, directory])
+        .status()
+        .unwrap();
+    assert!(status.success());
+    Some(disk)
+}
+
+#[test]
+fn a_members_low_disk_is_named() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let member = &cluster.members()[0];
+    stop(&member["pid"]);
+    let Some(disk) = move_to_small_disk(path_of(member, "data_dir")) else {
+        return;
+    };
+    let _member = Daemon::member(path_of(member, "config"));
+    wait_for_status(&cluster, "Nothing needs attention");
+
+    disk.fill(25 << 20);
+    let status = wait_for_status(&cluster, "DISK_LOW");
+    assert_contains(&status, str_field(member, "data_dir"));
+    assert_contains(&run(&cluster, "doctor").stdout, "of 200.0 MiB free");
+}
+
+#[test]
+fn an_agent_with_a_full_disk_reports_it_and_continues_later() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let node = &cluster.nodes()[0];
+    stop(&node["agent_pid"]);
+    let Some(disk) = move_to_small_disk(path_of(node, "agent_dir")) else {
+        return;
+    };
+    let _agent = Daemon::agent(path_of(node, "agent_config"));
+    install(&cluster, "1.0.0");
+    wait_for_status(&cluster, "Nothing needs attention");
+
+    let ballast = disk.fill(0);
+    wait_for_status(&cluster, "DISK_FULL");
+    let id = run(&cluster, "plugin remove geo --all-nodes -y --detach").ok();
+    cluster.wait_for_reason(id.trim(), "IN_PROGRESS");
+    assert_contains(&run(&cluster, "doctor").stdout, "has 0 B of 200.0 MiB free");
+
+    fs::remove_file(ballast).unwrap();
+    assert_eq!(cluster.wait_until_ended(id.trim())["phase"], "Succeeded");
+}

@@ -160,7 +160,7 @@ impl StatusPublisher {
             );
             view.conditions.extend(
                 self.consensus
-                    .with_state(|state| conditions::find_all(state, &view.members, &holdings)),
+                    .with_state(|state| conditions::find_all(state, &holdings)),
             );
         }
         view

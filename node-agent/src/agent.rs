@@ -129,19 +129,11 @@ impl Agent {
         let mut repairs = Repairs::default();
         let mut last_action_at = Instant::now();
         let mut cached_observation: Option<TimedObservation> = None;
-        let mut received_specs = Vec::new();
 
         loop {
             // Accept all queued specs first, so that the agent acts only on the newest.
             while let Ok(spec) = self.specs.try_recv() {
-                received_specs.push(spec);
-            }
-            // A failed write of the ledger ends the agent. So on a full disk it only reports.
-            let can_record = self.ledger.has_room();
-            if can_record {
-                for spec in received_specs.drain(..) {
-                    self.accept(spec);
-                }
+                self.accept(spec);
             }
 
             // An observation costs Kong time, so reuse the last one after a quick fetch or
@@ -164,11 +156,7 @@ impl Agent {
             self.monitor.on_turn(&*self.gateway, spec, &observed).await;
             self.publish(spec, &observed, None);
 
-            let action = if can_record {
-                self.choose_action(spec, &observed, Timestamp::now())
-            } else {
-                None
-            };
+            let action = self.choose_action(spec, &observed, Timestamp::now());
             let leaves_kong_untouched = matches!(
                 action,
                 Some(Action::Fetch { .. } | Action::Preflight { .. })
@@ -207,7 +195,7 @@ impl Agent {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 spec = self.specs.recv() => match spec {
-                    Some(spec) => received_specs.push(spec),
+                    Some(spec) => self.accept(spec),
                     None => return,
                 },
                 _ = self.entities.changed() => {}

@@ -414,19 +414,6 @@ impl Ledger {
         self.write(step);
     }
 
-    /// Whether the disk takes another copy of the ledger, with room for it to grow.
-    pub fn has_room(&self) -> bool {
-        let directory = self.path.parent().unwrap_or(&self.path);
-        if durable::ensure_room(&[directory], 0).is_ok() {
-            return true;
-        }
-        // Root may use reserved blocks, which do not count as free. Only a write tells.
-        let probe = self.path.with_extension("probe");
-        let outcome = fs::write(&probe, self.written.repeat(2));
-        let _may_not_exist = fs::remove_file(probe);
-        !outcome.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
-    }
-
     fn write(&mut self, step: &'static str) {
         let body = serde_json::to_vec(&self.record).unwrap_or_default();
         if body == self.written {

@@ -9,6 +9,7 @@ use kctl_shared::proto::v1;
 
 use super::request;
 use crate::state::model::Release;
+use crate::state::operation::Verdict;
 use crate::state::pruning::{self, Need};
 use crate::state::{ClusterState, Command};
 use crate::views::ViewSources;
@@ -26,7 +27,7 @@ pub(crate) struct Pruning {
 pub(crate) fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
     let reason = request::parse_reason(&request.reason)?;
     let releases = list_releases(sources.state, &request.name)?;
-    let candidates = match request.keep {
+    let mut candidates = match request.keep {
         Some(keep) if request.version.is_empty() => {
             pruning::list_older(sources.state, releases.into_iter(), keep as usize)
         }
@@ -48,6 +49,9 @@ pub(crate) fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Resu
                 .hint("set `name` and `version`, or `keep`"));
         }
     };
+    if !request.only_digests.is_empty() {
+        candidates.retain(|release| request.only_digests.contains(&release.digest.to_string()));
+    }
     Ok(select_unneeded(
         sources,
         &candidates,
@@ -135,9 +139,9 @@ fn select_unneeded(
 fn find_need(sources: ViewSources<'_>, release: &Release, gives_up_undo: bool) -> Option<Need> {
     match pruning::find_need(sources.state, release, gives_up_undo) {
         // The undo comes last, because its hint promises that one option is enough.
-        weak_need @ (None | Some(Need::Undo(_))) => {
-            find_running_node(sources, release).or(weak_need)
-        }
+        weak_need @ (None | Some(Need::Undo(_))) => find_running_node(sources, release)
+            .or_else(|| find_excused_node(sources, release))
+            .or(weak_need),
         need => need,
     }
 }
@@ -153,4 +157,19 @@ fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need
         (loaded.digest == release.digest && sources.state.is_staying(node))
             .then(|| Need::Node(node.clone()))
     })
+}
+
+/// A node that missed the change away from the release, and has not reported to this leader.
+fn find_excused_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
+    sources
+        .state
+        .operations
+        .values()
+        .filter(|operation| operation.previous == Some(release.digest))
+        .flat_map(|operation| &operation.steps)
+        .flat_map(|step| &step.nodes)
+        .filter(|(_, entry)| entry.verdict == Some(Verdict::Excused))
+        .map(|(node, _)| node)
+        .find(|node| sources.state.is_staying(node) && sources.fleet.status(node).is_none())
+        .map(|node| Need::Node(node.clone()))
 }

@@ -15,7 +15,7 @@
 mod handshake;
 mod updates;
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -272,6 +272,9 @@ impl AgentStream {
         updates.mark_changed();
         let mut last_sent = LastSent::default();
         let mut level = None;
+        // Made once, because all sessions contend for the lists of waiters behind these.
+        let mut shutdown = pin!(self.api.shutdown.cancelled());
+        let mut deposed = pin!(consensus.wait_until_deposed());
 
         loop {
             // The feature level of an old agent may only become known during the session. Then go
@@ -286,9 +289,9 @@ impl AgentStream {
             // All arms are cancel-safe: watches keep their value, and tonic's `message()` keeps a
             // partly read frame.
             tokio::select! {
-                () = self.api.shutdown.cancelled() => break,
+                () = &mut shutdown => break,
                 () = agent.handle.replaced.cancelled() => break,
-                () = consensus.wait_until_deposed() => {
+                () = &mut deposed => {
                     self.redirect_to_leader().await;
                     break;
                 }

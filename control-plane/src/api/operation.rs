@@ -17,6 +17,19 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 const DEFAULT_LIMIT: u32 = 50;
 
 impl Api {
+    async fn wait_until_ended(&self, id: &str) {
+        let id = OperationId::new(id);
+        let mut applied = self.consensus.watch_applied();
+        while self
+            .consensus
+            .with_state(|state| state.live_operations().any(|operation| operation.id == id))
+        {
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     fn operation_view(&self, id: &str) -> Result<v1::OperationView, Fault> {
         self.publisher.view(|sources| {
             sources
@@ -154,7 +167,7 @@ impl OperationService for Api {
 
                 // Wait, then mark the watches, then read: a burst of changes yields one view, and
                 // no later change is lost.
-                tokio::time::sleep(DEBOUNCE).await;
+                let _still_runs = tokio::time::timeout(DEBOUNCE, api.wait_until_ended(&last.id)).await;
                 applied.mark_unchanged();
                 inventory.mark_unchanged();
                 report.mark_unchanged();

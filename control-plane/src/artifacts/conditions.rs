@@ -1,32 +1,19 @@
-//! Words what a person has to know about the members' stores: full disks and lost files.
+//! Names the releases and saved configurations whose files all members have lost.
 
 use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{Condition, MemberView};
+use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::Failure;
 
 use crate::membership::HoldingsByMember;
 use crate::state::ClusterState;
 use crate::state::model::Release;
 
-pub(crate) fn find_all(
-    state: &ClusterState,
-    members: &[MemberView],
-    holdings: &HoldingsByMember,
-) -> Vec<Condition> {
+pub(crate) fn find_all(state: &ClusterState, holdings: &HoldingsByMember) -> Vec<Condition> {
     let mut conditions = Vec::new();
-    for MemberView { id, address, .. } in members {
-        if let Some(shortage) = holdings
-            .get(id)
-            .and_then(|report| report.disk.as_ref()?.find_shortage())
-        {
-            let message = format!("member {id} ({address}): {}", shortage.message);
-            conditions.push(Failure::new(shortage.code, message).into());
-        }
-    }
     for digest in find_lost(state, holdings) {
         let Fault { code, message, .. } = describe_loss(state, &digest);
         conditions.push(Failure::new(code, message).into());

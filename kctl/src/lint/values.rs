@@ -23,7 +23,24 @@ pub struct Validation {
     verdicts: Vec<ValueVerdict>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+/// A schema that only a Kong can load.
+#[derive(Debug, Deserialize)]
+pub struct UnknownSchema {
+    pub reason: String,
+    /// The files of the release that ran. Empty unless they ran to their end.
+    pub files: Vec<String>,
+}
+
+impl UnknownSchema {
+    pub fn new(reason: String) -> Self {
+        Self {
+            reason,
+            files: Vec::new(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
 pub struct ValueVerdict {
     pub objections: Vec<Objection>,
     /// No rule that the linter only imitates had a part in it.
@@ -44,11 +61,11 @@ pub struct Objection {
 pub fn read_schema(
     loaded: &LoadedPackage,
     kong: &KnownKong,
-) -> std::io::Result<Result<Validation, String>> {
+) -> std::io::Result<Result<Validation, UnknownSchema>> {
     run(loaded, kong, &[])
 }
 
-/// Returns a verdict for each of `configs`, which are JSON objects.
+/// Returns a verdict for each of `configs`, which are plugin entities as JSON.
 ///
 /// # Errors
 /// Those of starting a process.
@@ -61,10 +78,10 @@ pub fn validate_values(
     for chunk in configs.chunks(CONFIGS_PER_CHILD) {
         match run(loaded, kong, chunk)? {
             Ok(validation) => verdicts.extend(validation.verdicts),
-            Err(message) => {
+            Err(unknown) => {
                 let objection = Objection {
                     path: "config".to_owned(),
-                    message,
+                    message: unknown.reason,
                 };
                 let verdict = ValueVerdict {
                     objections: vec![objection],
@@ -81,9 +98,10 @@ fn run(
     loaded: &LoadedPackage,
     kong: &KnownKong,
     configs: &[String],
-) -> std::io::Result<Result<Validation, String>> {
+) -> std::io::Result<Result<Validation, UnknownSchema>> {
     let lua = go_plugin::as_lua(loaded);
     let (mut job, files) = check::build_job(lua.as_ref().unwrap_or(loaded), kong);
     job.configs = configs.to_vec();
-    Ok(run_and_parse(&Job::Validate(job), &files)?.unwrap_or_else(Err))
+    Ok(run_and_parse(&Job::Validate(job), &files)?
+        .unwrap_or_else(|reason| Err(UnknownSchema::new(reason))))
 }

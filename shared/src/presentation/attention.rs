@@ -5,6 +5,7 @@
 //! consequences of other problems, and merges the nodes that share a problem into one entry. The
 //! plugins that kctl does not manage are listed separately, as [`UnmanagedPlugin`]s.
 
+mod disks;
 mod find;
 mod remedy;
 mod unseen;

@@ -12,8 +12,8 @@ use crate::proto::v1;
 pub struct Failure {
     pub code: Code,
     pub message: String,
-    /// Agents send these with their status. They are neither stored nor replicated, so only views
-    /// may use them. They are boxed because few failures have any.
+    /// Agents send these with their status. They are neither stored nor replicated, so the state
+    /// machine must not use them. They are boxed because few failures have any.
     #[serde(skip)]
     pub facts: Option<Box<FailureFacts>>,
 }

@@ -64,8 +64,10 @@ pub(crate) fn plan_entity_work(
     if step.kind == StepKind::Detach || work != EntityWork::Detach {
         return None;
     }
-    let (scan, _) = applier_report(round)?;
-    let found = scan.entities.len();
+    let found = match applier_report(round) {
+        Some((scan, _)) => scan.entities.len(),
+        None => usize::from(is_found_while_queued(round, step)),
+    };
     if found == 0 {
         return None;
     }
@@ -84,6 +86,37 @@ pub(crate) fn plan_entity_work(
         None,
         runbook::detach_again(round.state, operation),
     ))
+}
+
+/// Whether a node has found an entity while the applier scans for another operation. If both are in
+/// one batch, that entity blocks their common reload, so the applier would never become free.
+fn is_found_while_queued(round: &PlanningRound<'_>, step: &Step) -> bool {
+    if find_operation_ahead(round).is_none() {
+        return false;
+    }
+    let plugin = &round.operation.plugin;
+    step.nodes
+        .iter()
+        .filter_map(|(node, entry)| {
+            round
+                .fleet
+                .answer(node, plugin, entry.grant?)?
+                .waiting
+                .as_ref()
+        })
+        .filter(|obstacle| obstacle.code == Code::IN_USE_NOT_ENABLED)
+        .filter_map(|obstacle| obstacle.facts.as_ref())
+        .any(|facts| facts.plugins.contains(&plugin.to_string()))
+}
+
+/// The other operation that this one's applier works for.
+fn find_operation_ahead<'a>(round: &PlanningRound<'a>) -> Option<&'a Operation> {
+    let applier = round.operation.applier.as_ref()?;
+    let task = round.current_report(&applier.node)?.status.task.as_ref()?;
+    round
+        .state
+        .live_operations()
+        .find(|other| other.id == task.operation && other.id != round.operation.id)
 }
 
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans
@@ -106,7 +139,12 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     // Wait for a scan under the applier's current grant. An older scan may have missed entities.
     let applier = operation.applier.as_ref()?.node.clone();
     let Some((scan, agent_report)) = applier_report(round) else {
-        let message = format!("{applier} is scanning Kong's plugin configurations");
+        let message = match find_operation_ahead(round) {
+            Some(Operation { id, plugin, .. }) => {
+                format!("{applier} first works for {plugin}: kctl operation status {id}")
+            }
+            None => format!("{applier} is scanning Kong's plugin configurations"),
+        };
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
     if let Some(obstacle) = &scan.waiting {

@@ -111,7 +111,7 @@ pub fn list_changes<'a>(
                 OperationKind::Remove if is_member || applier.is_some_and(is_served_here) => {
                     Subject::Removal(operation)
                 }
-                _ if is_member => Subject::Release(operation),
+                _ if is_member && has_reached(operation, node) => Subject::Release(operation),
                 _ => continue,
             };
             let key = operation_key(operation);
@@ -124,6 +124,16 @@ pub fn list_changes<'a>(
         }
     }
     changes
+}
+
+/// Until then the node needs no watch. It gets that with its first spec, which saves a round of
+/// messages to all nodes.
+fn has_reached(operation: &Operation, node: &NodeId) -> bool {
+    let first_entry = operation
+        .steps
+        .first()
+        .and_then(|step| step.nodes.get(node));
+    operation.cursor > 0 || first_entry.is_none_or(|entry| entry.grant.is_some())
 }
 
 /// An operation has no applier at its very start and end. Another of its nodes stands in then.

@@ -84,21 +84,32 @@ pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -
         return None;
     }
     state.groups.iter().find_map(|(name, group)| {
-        let target = find_undo_target(group.history.get(plugin)?)?;
-        (target.release == *digest).then(|| Need::Undo(name.clone()))
+        let history = group.history.get(plugin)?;
+        let target = find_undo_target(history)?;
+        // An undo never returns to an earlier removal.
+        let is_possible = !target.is_removal() || history.last() == Some(target);
+        (is_possible && target.release == *digest).then(|| Need::Undo(name.clone()))
     })
 }
 
 /// Those of `releases` that are not among the `keep` last used of their plugin, oldest first.
+///
+/// Those that were never installed are counted apart, so that they displace no proven release.
 pub fn list_older<'a>(
     state: &ClusterState,
     releases: impl Iterator<Item = &'a Release>,
     keep: usize,
 ) -> Vec<&'a Release> {
     let mut releases: Vec<&Release> = releases.collect();
-    releases.sort_by_cached_key(|release| (&release.plugin, Reverse(last_use(state, release))));
+    releases.sort_by_cached_key(|release| {
+        (
+            &release.plugin,
+            release.retained,
+            Reverse(last_use(state, release)),
+        )
+    });
     releases
-        .chunk_by(|one, other| one.plugin == other.plugin)
+        .chunk_by(|one, other| one.plugin == other.plugin && one.retained == other.retained)
         .flat_map(|of_plugin| of_plugin.iter().skip(keep).rev().copied())
         .collect()
 }

@@ -121,7 +121,6 @@ impl ViewSources<'_> {
         }
         for disk in &status.disks {
             view.disks.push(disk.to_view());
-            view.conditions.extend(disk.find_shortage().map(Into::into));
         }
         view.found = self.unmanaged_plugins(id).map(found_plugin_view).collect();
         view.plugins = status

@@ -56,21 +56,6 @@ impl ComparedRequest {
         self.hash(&masked_changes)
     }
 
-    /// Like [`Self::masked_fingerprint`], but without the ids, which follow from those of routes
-    /// that may not exist yet.
-    pub fn fingerprint_without_ids(&self) -> String {
-        let changes = self
-            .answer
-            .comparison
-            .changes
-            .iter()
-            .map(|change| v1::ConfigChange {
-                id: String::new(),
-                ..change_view(change)
-            });
-        self.hash(&Vec::from_iter(changes))
-    }
-
     fn hash(&self, content: &impl serde::Serialize) -> String {
         let body = serde_json::to_vec(&(self.group.as_str(), self.base, content));
         hex::encode(Sha256::digest(body.unwrap_or_default()))

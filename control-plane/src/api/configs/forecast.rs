@@ -50,7 +50,14 @@ impl Api {
         let forecast = &compared.answer.forecast;
         Ok(v1::ConfigForecast {
             comparison: Some(self.comparison_view(&compared, TrafficCheck::Enforce)),
-            fingerprint: compared.fingerprint_without_ids(),
+            with_secret_fields: self.consensus.with_state(|state| {
+                let group = state.groups.get(&compared.group);
+                group
+                    .iter()
+                    .flat_map(|group| group.configs.secrets.keys())
+                    .map(ToString::to_string)
+                    .collect()
+            }),
             awaited: forecast.awaited.clone(),
             inherited: forecast
                 .inherited

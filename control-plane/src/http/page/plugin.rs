@@ -222,11 +222,15 @@ fn history_rows<'a>(
         let is_installed = subject.installed.is_some_and(|plugin| {
             plugin.digest == revision.digest && plugin.method == revision.method
         });
-        let can_restore = may_change && revision.what != OperationKind::Remove && !is_installed;
+        let can_restore = may_change
+            && revision.what != OperationKind::Remove
+            && !is_installed
+            && !revision.pruned;
         let number = revision.revision.to_string();
         rows.push(RevisionRow {
             revision,
             diff: previous
+                .filter(|previous| !previous.pruned && !revision.pruned)
                 .and_then(|previous| link::diff(name, group, &previous.digest, &revision.digest)),
             undo: can_restore
                 .then(|| link::plugin_subpage(name, group, "undo", &[("to", &number)])),
@@ -238,8 +242,8 @@ fn history_rows<'a>(
 /// An undo takes back a removal, or returns to the release before the newest revision.
 fn can_undo(history: &[RevisionView]) -> bool {
     match history {
-        [.., newest] if newest.what == OperationKind::Remove => true,
-        [.., previous, _newest] => previous.what != OperationKind::Remove,
+        [.., newest] if newest.what == OperationKind::Remove => !newest.pruned,
+        [.., previous, _newest] => previous.what != OperationKind::Remove && !previous.pruned,
         _ => false,
     }
 }

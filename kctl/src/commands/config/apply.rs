@@ -6,11 +6,9 @@
 //! If the configurations have problems, printing the report fails the command. Its last line,
 //! `Files::outcome`, tells the user what was changed up to then.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use kctl_control_plane::state::batch::MAX_BATCH;
-use kctl_kong_config::compare::Action;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{RemoveBatchRequest, RolloutPolicy};
@@ -18,6 +16,7 @@ use kctl_source::Request;
 
 use super::change::{compare, confirm, confirm_and_apply};
 use super::files::Files;
+use super::plan::coverage::covers;
 use super::plan::releases::build_removal;
 use super::plan::{self, Plan, Timing};
 use super::plugins::PluginChanges;
@@ -27,7 +26,7 @@ use crate::cli::{ApplyArgs, FilesArgs, FlowArgs, InstallArgs, ProgressStyle, Tar
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::commands::plugin::{install, remove};
-use crate::fail::Outcome;
+use crate::fail::{CliError, Outcome};
 use crate::progress::show_warnings;
 
 pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
@@ -64,7 +63,11 @@ async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -
     }
 
     let plan = plan::make(ctx, &files, &mut changes, Timing::Now).await?;
-    if plan.report.problems.is_empty() && plan.fingerprint != saved.fingerprint {
+    let due = plan
+        .changes
+        .iter()
+        .filter(|change| !saved.deferred.contains(&change.plugin));
+    if plan.report.problems.is_empty() && !covers(&saved.changes, &[], due) {
         return Err(saved_plan::outdated("Kong or its configurations").into());
     }
     execute(ctx, files, changes, plan, args).await
@@ -93,7 +96,19 @@ async fn apply_only_configs(
         changes.lock.as_ref()
     };
     lock.map_or(Ok(()), |lock| lock.ensure_writable())?;
-    write_configs(ctx, files, &args.flow, args, fingerprint).await?;
+    match write_configs(ctx, files, &args.flow, args, fingerprint).await {
+        // A group whose configurations kctl may not write is fine if it has those of the files.
+        Err(CliError::Fault(fault))
+            if fault.code == Code::CONFIG_UNSUPPORTED && files.lists_plugins =>
+        {
+            let report = DiffOutput::new(compare(ctx, &files.request).await?, Some(files));
+            if report.has_differences() {
+                return Err(fault.into());
+            }
+            report.print(ctx)?;
+        }
+        outcome => outcome?,
+    }
     lock.map_or(Ok(()), |lock| lock.save())
 }
 
@@ -105,7 +120,11 @@ async fn write_configs(
     fingerprint: Option<String>,
 ) -> Outcome {
     // Files with only plugins also suit a group whose configurations kctl may not write.
-    if files.lists_plugins && files.request.configs.is_empty() && !files.request.prune {
+    if files.lists_plugins
+        && files.request.configs.is_empty()
+        && files.request.delete.is_empty()
+        && !files.request.prune
+    {
         return DiffOutput::new(Default::default(), Some(files)).print(ctx);
     }
     let watch = args.plugins.rollout.watch;
@@ -143,6 +162,10 @@ async fn execute(
         eprint!("{}", report.render());
     }
 
+    if let Some(first_values) = &plan.first_values {
+        write_configs(ctx, first_values, &changes.options.flow, args, None).await?;
+    }
+    files.is_one_step = true;
     let mut lock = changes.lock.take();
     for plugins in changes.installs.chunks(MAX_BATCH) {
         install::roll_out_checked(ctx, plugins, lock.take(), &changes.fresh_options()).await?;
@@ -153,11 +176,11 @@ async fn execute(
     if !plan.is_read_only {
         let is_reviewed = !args.flow.yes || args.plan.is_some();
         let fingerprint = if is_reviewed {
-            compare_with_plan(ctx, &files, report).await?
+            compare_with_plan(ctx, &files, &plan).await?
         } else {
             None
         };
-        if args.plan.is_some() && fingerprint.is_none() && report.after_installs == 0 {
+        if args.plan.is_some() && fingerprint.is_none() {
             return Err(saved_plan::outdated(
                 "the plugins are installed, but their configurations in Kong",
             )
@@ -165,7 +188,7 @@ async fn execute(
         }
         let flow = FlowArgs {
             // Ask again only about changes that the plan did not show.
-            yes: args.flow.yes || fingerprint.is_some(),
+            yes: args.flow.yes || (fingerprint.is_some() && plan.deferred.is_empty()),
             detach: args.flow.detach && changes.removals.is_empty(),
             ..args.flow.clone()
         };
@@ -196,28 +219,18 @@ fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> O
 }
 
 /// Compares again, because a rollout can take hours. Returns the fingerprint if the plan covers all
-/// changes.
+/// changes that it has not deferred.
 async fn compare_with_plan(
     ctx: &CommandContext,
     files: &Files,
-    planned: &DiffOutput,
+    plan: &Plan,
 ) -> Outcome<Option<String>> {
-    let now = DiffOutput::new(compare(ctx, &files.request).await?, Some(files));
-    let shown: BTreeSet<_> = planned
+    let now = compare(ctx, &files.request).await?;
+    let due = now
         .changes
         .iter()
-        .map(|change| (&change.action, &change.id))
-        .collect();
-    let is_covered = now.changes.iter().all(|change| {
-        // A field that returns with a release brings its former value back, which the files then reset.
-        let follows_from_release = change.action == Action::Update
-            && planned
-                .installs
-                .iter()
-                .any(|install| install.plugin == change.plugin && !install.fields.is_empty());
-        follows_from_release || shown.contains(&(&change.action, &change.id))
-    });
-    Ok(is_covered.then_some(now.fingerprint))
+        .filter(|change| !plan.deferred.contains(&change.plugin));
+    Ok(covers(&plan.changes, &plan.report.installs, due).then_some(now.fingerprint))
 }
 
 async fn remove_plugins(

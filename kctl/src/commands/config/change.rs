@@ -48,9 +48,8 @@ pub async fn confirm_and_apply(
         approved_fingerprint = report.fingerprint;
     }
 
-    let group = request.group.clone();
     let apply = ApplyConfigsRequest {
-        configs: Some(request),
+        configs: Some(request.clone()),
         request_id,
         reason: flow.reason.clone(),
         dry_run: false,
@@ -59,9 +58,14 @@ pub async fn confirm_and_apply(
     };
     let accepted = ctx.client.unary(ConfigApi::apply, apply).await?;
 
-    let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), files);
+    let comparison = match accepted.comparison {
+        Some(comparison) => comparison,
+        // The answer to a retry has none.
+        None => compare_for_change(ctx, &request, watch).await?,
+    };
+    let report = DiffOutput::new(comparison, files);
     show_warnings(flow.progress, &report.warnings);
-    follow::wait_and_print(ctx, &group, accepted.revision, report, flow).await
+    follow::wait_and_print(ctx, &request.group, accepted.revision, report, flow).await
 }
 
 /// Shows the differences and asks for confirmation.

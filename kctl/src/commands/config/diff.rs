@@ -4,6 +4,7 @@ use kctl_control_plane::state::batch::MAX_BATCH;
 use kctl_shared::codes::Code;
 
 use super::files::Files;
+use super::plan::releases::Install;
 use super::plan::{self, Timing};
 use super::plugins::PluginChanges;
 use super::report::print_error_for_scripts;
@@ -43,7 +44,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 
     if args.rehearse {
-        let rehearsals = rehearse(ctx, &changes).await?;
+        let rehearsals = rehearse(ctx, &changes, &plan.report.installs).await?;
         let has_failed = rehearsals.has_failed;
         plan.report.rehearsals = Some(rehearsals);
         plan.report.mask_plan();
@@ -64,9 +65,24 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 }
 
-async fn rehearse(ctx: &CommandContext, changes: &PluginChanges) -> Outcome<Rehearsals> {
+async fn rehearse(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    installs: &[Install],
+) -> Outcome<Rehearsals> {
     let mut rehearsals = Rehearsals::default();
-    for plugins in changes.installs.chunks(MAX_BATCH) {
+    let mut plugins = Vec::new();
+    for (plugin, install) in changes.installs.iter().zip(installs) {
+        if install.values_first {
+            rehearsals.lines.push(format!(
+                "▲ {} is not rehearsed: it rejects the values that Kong has now",
+                install.plugin
+            ));
+        } else {
+            plugins.push(plugin.clone());
+        }
+    }
+    for plugins in plugins.chunks(MAX_BATCH) {
         let mut options = changes.fresh_options();
         options.request.rehearse = true;
         rehearsals.add(ctx, plugins.to_vec(), &options).await?;

@@ -33,6 +33,8 @@ pub struct Files {
     pub unlisted: Vec<String>,
     /// The line to print after problems. It says what the command has changed so far.
     pub outcome: &'static str,
+    /// Writing the configurations is one step of a command that also changes plugins.
+    pub is_one_step: bool,
     /// The configurations of `request`, in the same order, with their places in the files.
     pub entries: Vec<LocatedEntry>,
     pub env_values: EnvValues,
@@ -106,6 +108,7 @@ impl Files {
             objects: select_referenced(document.objects, &document.entries),
             unlisted: Vec::new(),
             outcome: UNCHANGED,
+            is_one_step: false,
             entries: document.entries,
             env_values: EnvValues::new(used_values.take()),
             show_env_values: args.show_env_values,

@@ -7,16 +7,20 @@
 //!
 //! If a schema stays unknown, its configurations are *deferred*: compared only after the install.
 
+pub mod coverage;
 pub mod releases;
 mod values;
 
 use std::collections::BTreeSet;
 
+use kctl_kong_config::compare::Action;
 use kctl_kong_config::exchange::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
+use kctl_shared::proto::v1::{
+    ComingObject, ConfigChange, ConfigForecast, ConfigsRequest, ForecastRequest,
+};
 
 use super::change::compare;
 use super::files::Files;
@@ -37,9 +41,12 @@ pub enum Timing {
 
 pub struct Plan {
     pub report: DiffOutput,
-    /// Identifies the changes of configurations, before and after decK has run. Empty from an older
-    /// cluster.
-    pub fingerprint: String,
+    /// As in `report`, but with the values of variables.
+    pub changes: Vec<ConfigChange>,
+    /// The plugins whose configurations are deferred.
+    pub deferred: BTreeSet<String>,
+    /// What to write before the installs.
+    pub first_values: Option<Files>,
     pub is_read_only: bool,
 }
 
@@ -80,7 +87,7 @@ pub async fn make(
         .request
         .configs
         .iter()
-        .map(|config| &config.plugin)
+        .map(|config| config.plugin.clone())
         .collect();
     comparison
         .changes
@@ -95,15 +102,37 @@ pub async fn make(
         comparison.traffic_warnings.clear();
     }
 
-    let findings = schemas.validate(
-        &compared_files.request,
-        &forecast.inherited,
-        &mut installs,
-        &mut changes.options,
-    )?;
+    schemas.mask_all_values_of(&forecast.with_secret_fields);
+    let mut validate = |installs: &mut [_]| {
+        schemas.validate(
+            &compared_files.request,
+            &forecast.inherited,
+            installs,
+            &mut changes.options,
+        )
+    };
+    let mut findings = validate(&mut installs)?;
+    let first_values = select_first_values(
+        ctx,
+        files,
+        &findings.with_outdated_values,
+        &comparison.changes,
+    )
+    .await?;
+    if first_values.is_some() {
+        for install in &mut installs {
+            install.values_first = findings.with_outdated_values.contains(&install.plugin);
+        }
+        findings = validate(&mut installs)?;
+    }
     findings.add_problems_to(&mut comparison);
     warnings.extend(findings.warnings);
 
+    if forecast.read_only && !comparison.changes.is_empty() {
+        warnings.push("apply cannot write these configurations, because the group has neither a database nor --own-config".to_owned());
+    }
+
+    let config_changes = comparison.changes.clone();
     let mut report = DiffOutput {
         installs,
         removals,
@@ -120,9 +149,34 @@ pub async fn make(
     report.mask_plan();
     Ok(Plan {
         report,
-        fingerprint: forecast.fingerprint,
+        changes: config_changes,
+        deferred,
+        first_values,
         is_read_only: forecast.read_only,
     })
+}
+
+/// The part of the request about `plugins`, if their running releases accept it.
+async fn select_first_values(
+    ctx: &CommandContext,
+    files: &Files,
+    plugins: &BTreeSet<String>,
+    changes: &[ConfigChange],
+) -> Outcome<Option<Files>> {
+    if plugins.is_empty() {
+        return Ok(None);
+    }
+    let mut first = files.filter_by_plugin(|plugin| plugins.contains(plugin));
+    first.request.prune = false;
+    first.request.delete = changes
+        .iter()
+        .filter(|change| change.action == Action::Delete && plugins.contains(&change.plugin))
+        .map(|change| change.id.clone())
+        .collect();
+
+    let report = DiffOutput::new(compare(ctx, &first.request).await?, Some(&first));
+    let is_accepted = report.problems.iter().all(|problem| problem.awaits_deck);
+    Ok(is_accepted.then_some(first))
 }
 
 /// Also returns the files without the deferred configurations, as the answer numbers them.

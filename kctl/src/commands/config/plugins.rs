@@ -165,7 +165,7 @@ impl PluginChanges {
 
         let mut reference = build_reference(entry, found_rock.as_ref())?;
         if let Reference::Rock(rock) = &mut reference {
-            if keeps_rock && installed_rock.is_none_or(|origin| is_rock(rock, origin)) {
+            if keeps_rock && installed_rock.is_some_and(|origin| is_rock(rock, origin)) {
                 return Ok(None);
             }
             // A new lock records the installed version, not the newest.

@@ -54,6 +54,9 @@ pub struct DiffOutput {
     /// The line to print after problems: [`UNCHANGED`], [`ONLY_INSTALLED`] or nothing.
     #[serde(skip)]
     pub outcome: &'static str,
+    /// See [`Files::is_one_step`].
+    #[serde(skip)]
+    pub is_one_step: bool,
     /// The values of environment variables that the output must not show.
     #[serde(skip)]
     pub masked_values: EnvValues,
@@ -127,6 +130,7 @@ impl DiffOutput {
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
             unlisted: files.map(|f| f.unlisted.clone()).unwrap_or_default(),
+            is_one_step: files.is_some_and(|files| files.is_one_step),
             outcome: files.map_or(UNCHANGED, |files| files.outcome),
             masked_values,
             ..Self::default()

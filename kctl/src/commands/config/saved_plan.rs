@@ -1,7 +1,7 @@
 //! The plan file that `kctl diff --plan-out` writes and `kctl apply --plan` reads.
 //!
-//! It holds the request, the releases with their files, and fingerprints of what was compared. So
-//! `apply` needs no sources, and rejects the plan if Kong has changed since.
+//! It holds the request, the releases with their files, and the changes that were shown. So `apply`
+//! needs no sources, and rejects the plan if it would now change anything else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigsRequest, RockOrigin};
+use kctl_shared::proto::v1::{ConfigChange, ConfigsRequest, RockOrigin};
 use serde::{Deserialize, Serialize};
 
 use super::environment::EnvValues;
@@ -24,7 +24,7 @@ use crate::file;
 
 /// The format of a plan that changes only configurations, in Kong as it is.
 const COMPARISON_FORMAT: u32 = 1;
-/// The format of a plan that changes plugins or waits for decK. An older kctl must reject it.
+/// The format of a plan that lists plugins or waits for decK. An older kctl must reject it.
 const FORECAST_FORMAT: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,6 +38,11 @@ pub struct SavedPlan {
     pub env_values: EnvValues,
     #[serde(default)]
     plugins: SavedPlugins,
+    #[serde(default)]
+    pub changes: Vec<ConfigChange>,
+    /// See [`Plan::deferred`].
+    #[serde(default)]
+    pub deferred: BTreeSet<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -101,28 +106,39 @@ impl SavedRelease {
 }
 
 impl SavedPlan {
-    /// Whether its fingerprint is that of a [`Plan`], rather than of a plain comparison.
+    /// Whether `changes` says what was reviewed, rather than `fingerprint`.
     pub fn is_forecast(&self) -> bool {
         self.kctl_plan == FORECAST_FORMAT
     }
 
-    /// Fills `changes` with the plan's installs and removals.
+    /// Fills `changes` with the plan's installs and removals, except those that are done.
     ///
     /// # Errors
     /// `CONFIG_PLAN_OUTDATED`, `CONFIG_PLAN_INVALID`.
     pub fn restore(&self, changes: &mut PluginChanges) -> Result<(), Fault> {
         let saved = &self.plugins;
         for (plugin, digest) in &saved.installed {
-            if find_digest(changes, plugin) != *digest {
+            let current = find_digest(changes, plugin);
+            let release = saved
+                .installs
+                .iter()
+                .find(|release| release.plugin == *plugin);
+            let is_removal = saved.removals.contains(plugin);
+            let is_done = (release.is_some() || is_removal)
+                && current.as_ref() == release.map(|release| &release.digest);
+            if is_done {
+                continue;
+            }
+            if current != *digest {
                 return Err(outdated(&format!("the release of {plugin}")));
             }
+            if let Some(release) = release {
+                changes.installs.push(release.unpack()?);
+            }
+            if is_removal {
+                changes.removals.push(plugin.clone());
+            }
         }
-        changes.installs = saved
-            .installs
-            .iter()
-            .map(SavedRelease::unpack)
-            .collect::<Result<_, _>>()?;
-        changes.removals.clone_from(&saved.removals);
         changes.options.request.force_config = saved.force_config;
         changes.options.lint.no_lint = saved.no_lint;
         changes.options.allow_shadow.clone_from(&saved.allow_shadow);
@@ -146,21 +162,17 @@ fn find_digest(changes: &PluginChanges, plugin: &str) -> Option<String> {
 
 /// Only the user can read the file, because it has the secret values of the request.
 pub fn save(path: &Path, files: &Files, changes: &PluginChanges, plan: &Plan) -> Outcome {
-    let (format, fingerprint) = if changes.is_empty() && plan.report.from_deck.is_empty() {
-        (COMPARISON_FORMAT, &plan.report.fingerprint)
+    let format = if files.lists_plugins || !plan.report.from_deck.is_empty() {
+        FORECAST_FORMAT
     } else {
-        (FORECAST_FORMAT, &plan.fingerprint)
+        COMPARISON_FORMAT
     };
-    if fingerprint.is_empty() {
-        let message = "a plan with releases needs feature level 5 on the members and an agent";
-        return Err(Fault::new(Code::FEATURE_LEVEL, message)
-            .hint("finish the upgrade: kctl status")
-            .into());
-    }
     let names = changes.listed.iter().chain(&changes.removals);
     let plan = SavedPlan {
         kctl_plan: format,
-        fingerprint: fingerprint.clone(),
+        fingerprint: plan.report.fingerprint.clone(),
+        changes: plan.changes.clone(),
+        deferred: plan.deferred.clone(),
         request: files.request.clone(),
         env_values: files.env_values.clone(),
         plugins: SavedPlugins {

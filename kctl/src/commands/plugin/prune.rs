@@ -35,19 +35,23 @@ pub async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
         give_up_undo: args.give_up_undo,
         reason: args.change.reason.text,
         dry_run,
+        only_digests: Vec::new(),
     };
-    if !args.yes && !dry_run {
-        confirm(ctx, &request).await?;
-    }
-
-    let response = ctx.client.unary(PluginApi::prune, request).await?;
+    let response = if args.yes || dry_run {
+        ctx.client.unary(PluginApi::prune, request).await?
+    } else {
+        confirm_and_prune(ctx, request).await?
+    };
     let names: Vec<String> = response.pruned.iter().map(name_of).collect();
     ctx.printer.print_value(&response, &names.join("\n"), || {
         render(&ctx.printer, &response, dry_run)
     })
 }
 
-async fn confirm(ctx: &CommandContext, request: &PruneRequest) -> Outcome {
+async fn confirm_and_prune(
+    ctx: &CommandContext,
+    mut request: PruneRequest,
+) -> Outcome<PruneResponse> {
     let dry_run = true;
     let preview = ctx
         .client
@@ -60,11 +64,18 @@ async fn confirm(ctx: &CommandContext, request: &PruneRequest) -> Outcome {
         )
         .await?;
     if preview.pruned.is_empty() {
-        return Ok(());
+        return Ok(preview);
     }
     confirmation::ensure_terminal("deleting releases")?;
     eprint!("{}", render(&ctx.printer, &preview, dry_run));
-    confirmation::require_typed_word("yes", "yes")
+    confirmation::require_typed_word("yes", "yes")?;
+
+    request.only_digests = preview
+        .pruned
+        .into_iter()
+        .map(|release| release.digest)
+        .collect();
+    Ok(ctx.client.unary(PluginApi::prune, request).await?)
 }
 
 fn name_of(release: &ReleaseView) -> String {

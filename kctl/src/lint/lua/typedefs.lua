@@ -46,9 +46,10 @@ local versioned = {
   pem = {
     {
       type = "record",
+      required = false,
       fields = {
-        { private_key = { type = "string" } },
-        { public_key = { type = "string" } },
+        { private_key = { type = "string", referenceable = true, encrypted = true } },
+        { public_key = { type = "string", referenceable = true } },
       },
     },
     301,

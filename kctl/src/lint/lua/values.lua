@@ -11,17 +11,28 @@ if loaded and doubt.level == doubt.GUESSED then
 elseif loaded and loaded.name == nil then
   why = "it has the format from before Kong 1.0"
 end
+
+local files = {}
+for file in pairs(loaded and env.ran or {}) do
+  files[#files + 1] = file
+end
+
+local function give_up(reason)
+  host.inspected(to_json({ Err = { reason = reason, files = files } }))
+end
+
 if why then
-  return host.inspected(to_json({ Err = why }))
+  return give_up(why)
 end
 
 local simulated = {}
 
--- Copies a field's definition without what comes from libraries that the linter lacks. Such a field takes any value.
+-- Copies a field's definition without what comes from libraries that the linter lacks. Such a field takes any value,
+-- and counts as secret.
 local function keep_known(field, path, depth)
   if depth > describing.MAX_DEPTH or doubt.is_standin(field) or type(field) ~= "table" then
     simulated[#simulated + 1] = path
-    return { type = "json" }
+    return { type = "json", referenceable = true }
   end
   local known = {}
   for name, value in pairs(field) do
@@ -48,19 +59,34 @@ local function keep_known(field, path, depth)
 end
 
 local schema = keep_known(loaded, "", 0)
-local config_field
+local top_fields = {}
 for _, entry in ipairs(schema.fields or {}) do
-  config_field = config_field or entry.config
+  local name, field = next(entry)
+  top_fields[name] = field
 end
-if not (config_field and config_field.fields) then
-  return host.inspected(to_json({ Err = "its fields come from a module that only Kong has" }))
+if not (top_fields.config and top_fields.config.fields) then
+  return give_up("its fields come from a module that only Kong has")
 end
 
 local records, validation = require("kong.standin.records"), require("kong.standin.validation")
 
-local function validate(config)
-  local entity, errors = records.complete(schema, { config = config }, "insert")
-  return errors or validation.record(schema, entity, true)
+records.require_records(schema.fields)
+
+local function validate(body)
+  -- Only the shorthand fields of the configuration can fail here.
+  local entity, errors = records.complete(schema, body, "insert")
+  return errors and { config = errors } or validation.record(schema, entity, true)
+end
+
+-- Whether an objection may be due to a default or a rule that `keep_known` has left out.
+local function may_be_simulated(objection)
+  for _, path in ipairs(simulated) do
+    local one, other = path .. ".", objection.path .. "."
+    if one:sub(1, #other) == other or other:sub(1, #one) == one then
+      return true
+    end
+  end
+  return false
 end
 
 -- Flattens the errors, which are nested like the values. Kong's Admin API counts list items from 0.
@@ -87,18 +113,19 @@ for index, text in ipairs(host.configs) do
   local has_run, problem = env.raw_pcall(function()
     local errors = validate(host.json_decode(text)) or {}
     collect(objections, "config", errors.config or {})
+    collect(objections, "protocols", top_fields.protocols and errors.protocols or {})
     collect(objections, "config", { ["@entity"] = errors["@entity"] })
   end)
   if not has_run then
     objections = { { path = "config", message = "a validator failed: " .. tostring(problem) } }
   end
-  verdicts[index] = { objections = objections, is_certain = has_run and doubt.level == doubt.NONE }
+  local is_certain = has_run and doubt.level == doubt.NONE
+  for _, objection in ipairs(objections) do
+    is_certain = is_certain and not may_be_simulated(objection)
+  end
+  verdicts[index] = { objections = objections, is_certain = is_certain }
 end
 
-local files = {}
-for file in pairs(env.ran) do
-  files[#files + 1] = file
-end
 host.inspected(describing.json_object({
   Ok = describing.json_object({
     schema = to_json({ fields = schema.fields }),

@@ -18,6 +18,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::preflight::PreflightRunner;
+use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::identity::{Identity, Source};
 use crate::gateway::installation::resolve;
@@ -190,6 +191,17 @@ impl Settings {
     pub fn without_external_plugins(&self) -> Option<ScratchConfig> {
         let mut settings = self.for_parse();
         settings.set("plugins", self.lua_plugins.as_ref()?.join(","));
+        Some(settings)
+    }
+
+    /// As [`Self::for_parse`], but without Kong's bundled plugins, apart from those that `wanted`
+    /// replaces. Returns `None` if the node does not list `bundled`.
+    pub fn without_bundled_plugins(&self, wanted: &WantedPlugins) -> Option<ScratchConfig> {
+        let mut plugins = BTreeSet::from_iter(self.plugins.clone());
+        plugins.take("bundled")?;
+        plugins.extend(wanted.listed.keys().map(ToString::to_string));
+        let mut settings = self.for_parse();
+        settings.set("plugins", Vec::from_iter(plugins).join(","));
         Some(settings)
     }
 

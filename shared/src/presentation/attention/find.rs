@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::remedy;
 use super::{AttentionItem, Remedy, Severity};
+use super::{disks, remedy};
 use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
 use crate::node_state::NodeState;
@@ -23,7 +23,7 @@ use crate::proto::v1::{
 use crate::suggestion::SuggestedCommand;
 
 impl AttentionItem {
-    fn new(
+    pub(super) fn new(
         severity: Severity,
         code: Code,
         message: impl Into<String>,
@@ -40,7 +40,7 @@ impl AttentionItem {
         }
     }
 
-    fn with_subject(self, subject: impl ToString) -> Self {
+    pub(super) fn with_subject(self, subject: impl ToString) -> Self {
         Self {
             subject: Some(subject.to_string()),
             ..self
@@ -106,6 +106,7 @@ pub fn find_member_problems(cluster: &ClusterView) -> Vec<AttentionItem> {
                 .with_subject(member.id),
         );
     }
+    items.extend(cluster.members.iter().filter_map(disks::find_for_member));
     for condition in &cluster.conditions {
         let code = Code::parse(&condition.code);
         items.push(AttentionItem::new(
@@ -338,6 +339,7 @@ fn find_node_problems(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionI
     items.extend(find_conditions(node, plugins));
     items.extend(find_plugin_failures(node, plugins, &items));
     items.extend(find_old_workers(node));
+    items.extend(disks::find_for_node(node));
 
     if lacks_database(node) {
         items.retain(|item| !follows_from_outage(&item.code));
@@ -479,7 +481,6 @@ fn severity_of(code: &Code) -> Severity {
             | Code::VERSION_SKEW
             | Code::ERROR_LOG_UNREADABLE
             | Code::MEMORY_GROWS
-            | Code::DISK_LOW
             | Code::RENEWAL_FAILED
             | Code::SEALING_KEY_PENDING
             | Code::AUTHORITY_EXPIRING

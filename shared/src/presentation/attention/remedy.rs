@@ -133,7 +133,6 @@ pub fn for_condition(
             let lint = lint_command(&facts.kong_on_disk, &node.group);
             format!("do not restart or reload Kong yet; check the plugins: {lint}").into()
         }
-        Code::DISK_LOW | Code::DISK_FULL => "on the node: free some space there".into(),
         Code::REPAIR_STOPPED => followed_by_nodes("fix the cause, then: kctl node reconcile"),
         // With two running copies of an agent there is nothing to approve.
         Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, prepend};
+use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::kong_nodes::str_field;
 use kctl_tests::process::{kill, stop};
 use kctl_tests::small_filesystem::SmallFilesystem;
@@ -88,13 +89,30 @@ fn a_pruned_release_leaves_backups_and_a_member_that_was_down() {
     assert_eq!(find_copies(&backup, "1.0.0").len(), 0);
     assert_eq!(find_copies(&backup, "2.0.0").len(), 1);
 
-    let _follower = Daemon::member(path_of(&follower, "config"));
+    let _follower = Daemon::member(&cluster.member_config(follower["id"].as_u64().unwrap()));
     until("no copy", || {
         find_copies(&members, "1.0.0").is_empty().then_some(())
     });
     assert_contains(&run(&cluster, "plugin history geo").ok(), "1.0.0 (pruned)");
     assert_contains(&run(&cluster, "audit").ok(), "release.prune");
     run(&cluster, "plugin undo geo --all-nodes -y").ok();
+}
+
+#[test]
+fn a_member_that_is_killed_before_it_deletes_the_files_does_so_at_its_start() {
+    let cluster = start_with_three_releases(1);
+    let members = cluster.dir.join("members");
+    let file = find_copies(&members, "1.0.0").remove(0);
+    let bytes = fs::read(&file).unwrap();
+
+    // This leaves the disk as a kill does between the commit and the deletion.
+    run(&cluster, "plugin prune --keep 1 -y").ok();
+    kill(&cluster.members()[0]["pid"]);
+    fs::write(&file, bytes).unwrap();
+
+    let _member = Daemon::member(&cluster.member_config(1));
+    until("the file to go", || (!file.exists()).then_some(()));
+    assert_eq!(find_copies(&members, "2.0.0").len(), 1);
 }
 
 #[test]
@@ -144,7 +162,7 @@ fn keep_releases_prunes_all_that_nothing_needs() {
     let cluster = start_with_three_releases(1);
     let member = &cluster.members()[0];
     stop(&member["pid"]);
-    let config = path_of(member, "config");
+    let config = &cluster.member_config(1);
     prepend(config, "keep_releases = 1\n");
     let _member = Daemon::member(config);
 
@@ -176,7 +194,7 @@ fn a_members_low_disk_is_named() {
     let Some(disk) = move_to_small_disk(path_of(member, "data_dir")) else {
         return;
     };
-    let _member = Daemon::member(path_of(member, "config"));
+    let _member = Daemon::member(&cluster.member_config(1));
     wait_for_status(&cluster, "Nothing needs attention");
 
     disk.fill(25 << 20);
@@ -186,23 +204,24 @@ fn a_members_low_disk_is_named() {
 }
 
 #[test]
-fn an_agent_with_a_full_disk_reports_it_and_continues_later() {
+fn a_full_disk_is_still_named_when_it_has_ended_the_agent() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = &cluster.nodes()[0];
     stop(&node["agent_pid"]);
     let Some(disk) = move_to_small_disk(path_of(node, "agent_dir")) else {
         return;
     };
-    let _agent = Daemon::agent(path_of(node, "agent_config"));
+    let _agent = Daemon::agent(&agent_config(node));
     install(&cluster, "1.0.0");
     wait_for_status(&cluster, "Nothing needs attention");
 
     let ballast = disk.fill(0);
     wait_for_status(&cluster, "DISK_FULL");
     let id = run(&cluster, "plugin remove geo --all-nodes -y --detach").ok();
-    cluster.wait_for_reason(id.trim(), "IN_PROGRESS");
+    wait_for_status(&cluster, "NODE_SUSPECT");
     assert_contains(&run(&cluster, "doctor").stdout, "has 0 B of 200.0 MiB free");
 
     fs::remove_file(ballast).unwrap();
+    let _restarted = Daemon::agent(&agent_config(node));
     assert_eq!(cluster.wait_until_ended(id.trim())["phase"], "Succeeded");
 }

@@ -69,6 +69,7 @@ fn mistakes_stop_diff_and_apply_before_any_change() {
     let repository = Repository::start("", json!({}));
     let even = "{ n = { type = 'integer', custom_validator = function(n) return n % 2 == 0, 'is odd' end } }";
     let required = "{ key = { type = 'string', required = true } }";
+    let record = format!("{{ auth = {{ type = 'record', fields = {{ {required} }} }} }}");
     for (version, fields, config, words) in [
         ("1.0.0", LIMIT, json!({}), "VERSION_CONFLICT"),
         ("1.1.0", "{{ oops", json!({}), "SYNTAX_ERROR"),
@@ -76,6 +77,7 @@ fn mistakes_stop_diff_and_apply_before_any_change() {
         ("1.1.0", LIMIT, json!({"limit": 700}), "between 1 and 100"),
         ("1.1.0", even, json!({"n": 3}), "is odd"),
         ("1.1.0", required, json!({"key": "k"}), "CONFIG_BREAKS"),
+        ("1.1.0", &record, json!({}), "config.auth.key"),
         ("1.1.0", "", json!({"note": 1}), "CONFIG_FIELD_TYPE"),
     ] {
         repository.commit(version, fields, config);
@@ -113,6 +115,34 @@ fn a_field_comes_and_goes_with_its_value_as_planned() {
 }
 
 #[test]
+fn a_revert_first_takes_back_a_value_that_the_former_release_rejects() {
+    let repository = Repository::start(LIMIT, json!({"limit": 7}));
+    repository.commit("1.1.0", &LIMIT.replace("100", "900"), json!({"limit": 700}));
+    repository.run("apply -f kong.json -y").ok();
+
+    repository.commit("1.0.0", LIMIT, json!({"limit": 7}));
+    assert_contains(
+        &repository.run("diff -f kong.json").ok(),
+        "gets its values first",
+    );
+    repository.run("apply -f kong.json -y").ok();
+    assert_eq!(repository.0.loaded_versions("gate"), [Some("1.0.0".into())]);
+    assert_eq!(repository.config_in_kong()["limit"], 7);
+}
+
+#[test]
+fn a_plan_masks_the_values_of_fields_that_only_kong_knows() {
+    let repository = Repository(Cluster::start(1, 1));
+    let redis = "{ redis = require('kong.tools.redis.schema').config_schema }";
+    repository.commit("1.0.0", redis, json!({"redis": {"password": "hunter2"}}));
+    let plan = repository
+        .run("diff -f kong.json -o markdown --kong 3.9")
+        .ok();
+    assert_contains(&plan, "config.redis");
+    assert!(!plan.contains("hunter2"), "{plan}");
+}
+
+#[test]
 fn a_saved_plan_brings_its_release_and_waits_for_deck() {
     let repository = Repository::start("", json!({}));
     repository.commit("1.1.0", LIMIT, json!({}));
@@ -137,6 +167,12 @@ fn a_saved_plan_brings_its_release_and_waits_for_deck() {
     );
     repository.run("apply --plan plan -y").ok();
     assert_eq!(repository.config_in_kong()["limit"], 9);
+
+    // A plan can be continued, but changes nothing that it has not shown.
+    repository.run("apply --plan plan -y").ok();
+    repository
+        .run("config set gate --service shop limit=8 -y")
+        .ok();
     repository
         .run("apply --plan plan -y")
         .fails_with("CONFIG_PLAN_OUTDATED");

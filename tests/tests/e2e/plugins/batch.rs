@@ -120,6 +120,40 @@ fn a_removal_of_more_plugins_than_nodes_reloads_each_node_once() {
 }
 
 #[test]
+fn a_configuration_that_returns_does_not_block_a_batch_with_one_applier() {
+    let cluster = Cluster::start(1, 1);
+    install(&cluster, &["alpha", "beta"], &[]).ok();
+    let ids = cluster
+        .kctl(&[
+            "plugin",
+            "remove",
+            "alpha",
+            "beta",
+            "--all-nodes",
+            "--yes",
+            "--step",
+            "--detach",
+        ])
+        .ok();
+    for id in ids.lines() {
+        until("the pause after the detach step", || {
+            (cluster.operation(id)["phase"] == "Paused").then_some(())
+        });
+    }
+    use_on_route(&cluster, "alpha");
+
+    until("both removals to end", || {
+        for id in ids.lines() {
+            cluster.kctl(&["operation", "resume", id, "--detach"]);
+        }
+        ids.lines()
+            .all(|id| cluster.operation(id)["phase"] == "Succeeded")
+            .then_some(())
+    });
+    assert_eq!(cluster.loaded_versions("alpha"), [None]);
+}
+
+#[test]
 fn a_disabled_plugin_does_not_keep_the_only_node_from_other_removals() {
     let cluster = Cluster::start(1, 1);
     install(&cluster, &["alpha", "beta", "gamma"], &[]).ok();

@@ -36,6 +36,8 @@ pub struct Install {
     /// The former and the new priority, if they differ.
     pub priority: Option<[f64; 2]>,
     pub dropped: Vec<DroppedValue>,
+    /// The files' values are written before the install, because the release rejects Kong's.
+    pub values_first: bool,
 }
 
 /// A plan ends up in logs and comments, so it has no content of files.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::secret::{Secrets, contains_mask};
+use kctl_kong_config::secret::{Secrets, contains_mask, is_masked};
 use kctl_package::{KnownKong, LoadedPackage};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -21,7 +21,7 @@ use crate::commands::config::plugins::PluginChanges;
 use crate::commands::plugin::install::InstallOptions;
 use crate::commands::plugin::install::check::find_kongs_to_lint_for;
 use crate::fail::Outcome;
-use crate::lint::{self, Objection, ValueVerdict};
+use crate::lint::{self, Objection, UnknownSchema, ValueVerdict};
 
 /// The schemas that the installs change, by plugin. Kong's own validator covers all others.
 #[derive(Default)]
@@ -35,6 +35,8 @@ struct NewSchema {
     loaded: LoadedPackage,
     kong: KnownKong,
     json: Value,
+    /// What to mask in the messages of its validators.
+    secrets: Secrets,
     /// The fields whose rules only Kong has.
     simulated: Vec<String>,
 }
@@ -43,6 +45,8 @@ struct NewSchema {
 pub struct Findings {
     problems: Vec<ConfigProblem>,
     pub warnings: Vec<String>,
+    /// The plugins whose releases reject values that the request replaces.
+    pub with_outdated_values: BTreeSet<String>,
 }
 
 impl Schemas {
@@ -64,28 +68,33 @@ impl Schemas {
         for (plugin, install) in changes.installs.iter().zip(installs) {
             let loaded = LoadedPackage::from(plugin.package.clone());
             let reading = if lint.no_lint {
-                Err("--no-lint skips it".to_owned())
+                Err(UnknownSchema::new("--no-lint skips it".to_owned()))
             } else {
                 lint::read_schema(&loaded, &kong)?
             };
             let name = install.plugin.clone();
+            let files = match &reading {
+                Ok(read) => &read.files,
+                Err(unknown) => &unknown.files,
+            };
+            if plugin.package.runtime().is_lua() && changes_none_of(install, files) {
+                continue;
+            }
             match reading {
-                Ok(read)
-                    if plugin.package.runtime().is_lua()
-                        && changes_none_of(install, &read.files) => {}
                 Ok(read) => {
                     let schema = NewSchema {
                         loaded,
                         kong: kong.clone(),
+                        secrets: Secrets::new(Schema::parse(&read.schema).ok().as_ref()),
                         json: read.schema,
                         simulated: read.simulated,
                     };
                     schemas.known.insert(name, schema);
                 }
-                Err(why) => {
+                Err(UnknownSchema { reason, .. }) => {
                     schemas
                         .deferred
-                        .insert(name, format!("its schema is unknown: {why}"));
+                        .insert(name, format!("its schema is unknown: {reason}"));
                 }
             }
         }
@@ -96,6 +105,14 @@ impl Schemas {
         let known = std::mem::take(&mut self.known);
         self.deferred
             .extend(known.into_keys().map(|plugin| (plugin, why.to_owned())));
+    }
+
+    pub fn mask_all_values_of(&mut self, plugins: &[String]) {
+        for plugin in plugins {
+            if let Some(schema) = self.known.get_mut(plugin) {
+                schema.secrets = Secrets::all();
+            }
+        }
     }
 
     pub fn is_deferred(&self, plugin: &str) -> bool {
@@ -126,6 +143,15 @@ impl Schemas {
             findings.warnings.push(format!(
                 "the values of {plugin} are checked only after its install, because {why}"
             ));
+            if request.prune
+                && installs
+                    .iter()
+                    .any(|install| install.plugin == *plugin && !install.from.is_empty())
+            {
+                findings.warnings.push(format!(
+                    "the configurations of {plugin} that --prune deletes are not listed"
+                ));
+            }
         }
         for install in installs {
             let Some(schema) = self.known.get(&install.plugin) else {
@@ -134,6 +160,7 @@ impl Schemas {
             let inherited: Vec<_> = inherited
                 .iter()
                 .filter(|config| config.plugin == install.plugin)
+                .filter(|config| !(install.values_first && config.requested))
                 .collect();
             findings.check_requested(schema, request, install)?;
             findings.check_inherited(schema, &inherited, install, options)?;
@@ -142,7 +169,7 @@ impl Schemas {
                 .iter()
                 .flat_map(|config| list_dropped(config))
                 .collect();
-            if !install.dropped.is_empty() {
+            if !install.dropped.is_empty() || install.values_first {
                 options.drop_values.insert(install.plugin.clone());
             }
         }
@@ -152,7 +179,9 @@ impl Schemas {
 
 /// Whether the install is an upgrade that leaves these files as they are.
 fn changes_none_of(install: &Install, files: &[String]) -> bool {
-    !install.files.is_empty() && install.files.iter().all(|file| !files.contains(&file.path))
+    !files.is_empty()
+        && !install.files.is_empty()
+        && install.files.iter().all(|file| !files.contains(&file.path))
 }
 
 fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> {
@@ -163,31 +192,45 @@ fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> 
     })
 }
 
-impl NewSchema {
-    /// The verdict on each distinct configuration.
-    fn judge<'a>(
-        &self,
-        configs: impl Iterator<Item = &'a String>,
-    ) -> Outcome<BTreeMap<String, ValueVerdict>> {
-        let distinct = Vec::from_iter(BTreeSet::from_iter(configs.cloned()));
-        let verdicts = lint::validate_values(&self.loaded, &self.kong, &distinct)?;
-        let secrets = Secrets::new(Schema::parse(&self.json).ok().as_ref());
+/// A plugin entity with only what a plugin's schema validates.
+fn build_body(config: &str, protocols: &[String]) -> Value {
+    let mut body = json!({"config": serde_json::from_str(config).unwrap_or_else(|_| json!({}))});
+    if !protocols.is_empty() {
+        body["protocols"] = protocols.into();
+    }
+    body
+}
 
-        let mut by_config = BTreeMap::new();
-        for (config, mut verdict) in distinct.into_iter().zip(verdicts) {
-            let body =
-                json!({"config": serde_json::from_str::<Value>(&config).unwrap_or_default()});
-            // A mask stands for a value that only Kong has.
-            verdict.objections.retain(|objection| {
-                let pointer = format!("/{}", objection.path.replace('.', "/"));
-                !body.pointer(&pointer).is_some_and(contains_mask)
-            });
-            for objection in &mut verdict.objections {
-                objection.message = secrets.scrub(&body, &objection.message);
-            }
-            by_config.insert(config, verdict);
+fn find_value<'a>(body: &'a Value, path: &str) -> Option<&'a Value> {
+    body.pointer(&format!("/{}", path.replace('.', "/")))
+}
+
+impl NewSchema {
+    /// Returns a verdict for each body. Equal ones are validated once.
+    fn judge(&self, bodies: &[Value]) -> Outcome<Vec<ValueVerdict>> {
+        let texts: Vec<String> = bodies.iter().map(Value::to_string).collect();
+        let distinct = Vec::from_iter(BTreeSet::from_iter(texts.clone()));
+        let verdicts = lint::validate_values(&self.loaded, &self.kong, &distinct)?;
+        let by_text: BTreeMap<_, _> = distinct.iter().zip(verdicts).collect();
+        Ok(bodies
+            .iter()
+            .zip(&texts)
+            .map(|(body, text)| {
+                self.allow_for_secrets(body, by_text.get(text).cloned().unwrap_or_default())
+            })
+            .collect())
+    }
+
+    fn allow_for_secrets(&self, body: &Value, mut verdict: ValueVerdict) -> ValueVerdict {
+        // A mask stands for a value that only Kong has.
+        verdict
+            .objections
+            .retain(|objection| !find_value(body, &objection.path).is_some_and(is_masked));
+        for objection in &mut verdict.objections {
+            verdict.is_certain &= !find_value(body, &objection.path).is_some_and(contains_mask);
+            objection.message = self.secrets.scrub(body, &objection.message);
         }
-        Ok(by_config)
+        verdict
     }
 }
 
@@ -226,12 +269,12 @@ impl Findings {
             ));
         }
 
-        let verdicts = schema.judge(configs.iter().map(|(_, config)| &config.config))?;
+        let bodies: Vec<_> = configs
+            .iter()
+            .map(|(_, config)| build_body(&config.config, &config.protocols))
+            .collect();
         let mut doubts = BTreeSet::new();
-        for (index, config) in configs {
-            let Some(verdict) = verdicts.get(&config.config) else {
-                continue;
-            };
+        for ((index, _), verdict) in configs.into_iter().zip(schema.judge(&bodies)?) {
             if !verdict.is_certain && verdict.objections.is_empty() {
                 doubts.insert(format!(
                     "a validator of {plugin} {to} needs Kong, and runs only after the install"
@@ -264,18 +307,29 @@ impl Findings {
         install: &Install,
         options: &InstallOptions,
     ) -> Outcome {
-        let verdicts = schema.judge(inherited.iter().map(|config| &config.config))?;
+        let bodies: Vec<_> = inherited
+            .iter()
+            .map(|config| build_body(&config.config, &[]))
+            .collect();
         let mut scopes_by_reason: BTreeMap<(String, bool), Vec<&str>> = BTreeMap::new();
-        for config in inherited {
+        for ((config, body), verdict) in inherited.iter().zip(&bodies).zip(schema.judge(&bodies)?) {
             let mut add = |reason, is_certain| {
                 scopes_by_reason
                     .entry((reason, is_certain))
                     .or_default()
                     .push(&config.scope)
             };
-            if let Some(verdict) = verdicts.get(&config.config) {
-                for Objection { path, message } in &verdict.objections {
-                    add(format!("{path}: {message}"), verdict.is_certain);
+            for Objection { path, message } in &verdict.objections {
+                // Kong may have kept a former release's value, which it does not show now.
+                let may_be_hidden = install.is_downgrade()
+                    && find_value(body, path)
+                        .is_none_or(|value| value.is_null() || value.is_object());
+                add(
+                    format!("{path}: {message}"),
+                    verdict.is_certain && !may_be_hidden,
+                );
+                if verdict.is_certain && config.requested {
+                    self.with_outdated_values.insert(install.plugin.clone());
                 }
             }
             if !config.requested && !install.is_downgrade() {
@@ -285,8 +339,6 @@ impl Findings {
             }
         }
 
-        // Only the nodes' preflight may stop a way back: Kong can have values that it does not show.
-        let may_stop = !options.request.force_config && !install.is_downgrade();
         for ((reason, is_certain), scopes) in scopes_by_reason {
             let verb = if is_certain { "rejects" } else { "may reject" };
             let message = format!(
@@ -295,7 +347,7 @@ impl Findings {
                 install.to,
                 join_names(&scopes)
             );
-            if is_certain && may_stop {
+            if is_certain && !options.request.force_config {
                 self.problems.push(ConfigProblem {
                     code: Code::CONFIG_BREAKS.into(),
                     message,

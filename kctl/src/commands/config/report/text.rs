@@ -68,6 +68,9 @@ impl DiffOutput {
         };
         let unchanged = self.unchanged;
         match (plugins.is_empty(), counts.is_empty()) {
+            (true, _) if self.is_one_step => {
+                format!("Configurations: {configs}; {unchanged} as in Kong")
+            }
             (true, _) => format!("{configs}; {unchanged} as in Kong"),
             (false, true) => format!("{plugins}. Configurations: {unchanged} as in Kong"),
             (false, false) => {
@@ -155,6 +158,11 @@ fn describe_install(install: &Install) -> Vec<String> {
     }
     if let Some([old, new]) = install.priority {
         lines.push(format!("    priority {old} → {new}"));
+    }
+    if install.values_first {
+        lines.push(
+            "    gets its values first, because it rejects those that Kong has now".to_owned(),
+        );
     }
     for DroppedValue { scope, path, old } in &install.dropped {
         lines.push(format!("    drops {path} = {old}, {scope}"));

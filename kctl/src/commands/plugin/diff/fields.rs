@@ -14,7 +14,7 @@ const MAIN_ATTRIBUTES: [&str; 3] = ["type", "required", "default"];
 #[derive(Debug, Serialize)]
 pub struct FieldChange {
     /// Like `config.redis.port`, `config.hosts[]` or `config.headers.*`.
-    path: String,
+    pub path: String,
     change: Change,
     old: Option<Attributes>,
     new: Option<Attributes>,

@@ -155,7 +155,8 @@ pub async fn run(
 /// The rehearsals of a plan.
 #[derive(Debug, Default, Serialize)]
 pub struct Rehearsals {
-    pub operations: Vec<OperationView>,
+    /// Their ids.
+    pub operations: Vec<String>,
     /// What they found, for people.
     pub lines: Vec<String>,
     pub has_failed: bool,
@@ -188,7 +189,8 @@ impl Rehearsals {
         }
         self.lines.extend(describe_errors(&views));
         self.has_failed |= verdict != Verdict::Passed;
-        self.operations.extend(views);
+        self.operations
+            .extend(views.into_iter().map(|view| view.id));
         Ok(())
     }
 }

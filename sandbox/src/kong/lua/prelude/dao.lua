@@ -10,21 +10,10 @@ local M = {}
 -- The schemas of the loaded plugins by name.
 local plugins = {}
 
--- Kong makes records required, unless their definition says otherwise, so that it always shows all of their fields.
-local function require_records(fields)
-  for _, entry in ipairs(fields) do
-    local _, field = next(entry)
-    if field.type == "record" then
-      if field.required == nil then field.required = true end
-      require_records(field.fields or {})
-    end
-  end
-end
-
 function M.load(schemas)
   for name, schema in pairs(schemas) do
     plugins[name] = records.copy(schema)
-    require_records(plugins[name].fields)
+    records.require_records(plugins[name].fields)
   end
 end
 

@@ -103,6 +103,17 @@ end
 
 -- Completion -----------------------------------------------------------------------------------------------------------
 
+-- Kong makes records required, unless their definition says otherwise, so that it always shows all of their fields.
+function M.require_records(fields)
+  for _, entry in ipairs(fields) do
+    local _, field = next(entry)
+    if field.type == "record" then
+      if field.required == nil then field.required = true end
+      M.require_records(field.fields or {})
+    end
+  end
+end
+
 -- The value of an absent field; nil if it is required and has no default.
 local function absent(field)
   if field.default ~= nil then

@@ -1,0 +1,54 @@
+//! Decides whether the changes that are due now are among those that a person has reviewed.
+//!
+//! Fewer changes are fine: decK deletes a route's configurations with it, and an interrupted `apply`
+//! has made some already.
+
+use std::collections::BTreeMap;
+
+use kctl_kong_config::compare::Action;
+use kctl_shared::proto::v1::{ConfigChange, ConfigFieldChange};
+
+use super::releases::Install;
+
+/// `installed` are the releases that Kong has got since the review.
+pub fn covers<'a>(
+    reviewed: &[ConfigChange],
+    installed: &[Install],
+    due: impl IntoIterator<Item = &'a ConfigChange>,
+) -> bool {
+    let reviewed: BTreeMap<_, _> = reviewed
+        .iter()
+        .map(|change| (identify(change), &change.fields))
+        .collect();
+    due.into_iter().all(|change| {
+        let shown = reviewed.get(&identify(change));
+        if change.action != Action::Update {
+            return shown.is_some();
+        }
+        change.fields.iter().all(|field| {
+            shown.is_some_and(|fields| fields.contains(field))
+                || follows_from_release(installed, &change.plugin, field)
+        })
+    })
+}
+
+/// Ids do not serve, because they follow from those of routes that did not exist at the review.
+fn identify(change: &ConfigChange) -> [&str; 3] {
+    [&change.action, &change.plugin, &change.scope]
+}
+
+/// A field that returns with a release brings its former value back, which the files then reset.
+fn follows_from_release(installed: &[Install], plugin: &str, field: &ConfigFieldChange) -> bool {
+    installed
+        .iter()
+        .filter(|install| install.plugin == plugin)
+        .flat_map(|install| &install.fields)
+        .any(|changed| {
+            is_within(&field.path, &changed.path) || is_within(&changed.path, &field.path)
+        })
+}
+
+fn is_within(path: &str, outer: &str) -> bool {
+    path.strip_prefix(outer)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+}

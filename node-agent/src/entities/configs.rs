@@ -141,6 +141,8 @@ fn task_of(spec: Option<&NodeSpec>) -> Option<&ConfigTask> {
 fn choose_pause(outcome: &Result<RoundOutcome, Failure>, report: &ConfigReport) -> Duration {
     let has_late_data_planes = !report.late.is_empty();
     match outcome {
+        // A person waits for the check of a task's first write.
+        Ok(RoundOutcome::Wrote) if report.scans == 1 => Duration::ZERO,
         Ok(RoundOutcome::Wrote) => SHORT_PAUSE,
         Ok(RoundOutcome::WroteNothing) if has_late_data_planes => RETRY_PAUSE,
         Ok(RoundOutcome::WroteNothing) => IDLE_PAUSE,

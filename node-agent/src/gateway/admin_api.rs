@@ -13,7 +13,6 @@ mod hybrid;
 pub(crate) mod listen;
 mod metrics;
 mod page;
-mod page_cache;
 mod request;
 mod root;
 pub(super) mod scrape;
@@ -49,7 +48,6 @@ pub use credentials::Credentials;
 pub use database::LastOutage;
 pub use hybrid::DataPlane;
 pub use metrics::{ServerGauges, requests_sent};
-pub use page_cache::PageCache;
 pub use root::Root;
 pub use scrape::ResponseCounters;
 
@@ -95,8 +93,6 @@ pub struct AdminApi {
     root_workaround: Option<root::RootWorkaround>,
     /// Set if Kong has a database, whose outage may explain a failed request.
     database: Option<Database>,
-    /// Set while the caller knows that Kong's entities do not change.
-    page_cache: Option<PageCache>,
 }
 
 /// What a 404 for a collection means.
@@ -134,7 +130,6 @@ impl AdminApi {
             secret: None,
             root_workaround: None,
             database: None,
-            page_cache: None,
         }
     }
 
@@ -291,7 +286,7 @@ impl AdminApi {
         let base = format!("{path}?size={page_size}");
         let mut next = base.clone();
         for _ in 0..MAX_PAGES {
-            let (status, body) = self.get_page(&next).await?;
+            let (status, body) = self.request(Method::GET, &next).await?;
             if status == StatusCode::NOT_FOUND && if_missing == IfMissing::NoRows {
                 return Ok(());
             }

@@ -190,6 +190,7 @@ struct EntityState {
     detach_watches: detach::DetachWatches,
     /// The result of the last reading of the declarative file.
     declared_names_cache: Mutex<Option<declare::CachedNames>>,
+    last_edit: Mutex<Option<declare::LastEdit>>,
     /// Findings about a Kong whose configuration was posted to its Admin API.
     posted_cache: memory_only::PostedCache,
     /// The plugins that are named in Kong's own cache of its configuration.

@@ -35,7 +35,7 @@ pub use forecast::{Assumptions, DeclaredObject, Forecast, InheritedConfig};
 pub use set::{ConfigSet, Parents};
 
 /// What a comparison needs from Kong besides its plugin entities.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequiredData {
     /// The plugins whose schemas the agent must fetch.
     pub plugins: BTreeSet<String>,
@@ -173,7 +173,7 @@ pub struct Answer {
     pub comparison: Comparison,
     /// The set as the request changes it.
     pub set: ConfigSet,
-    /// Empty unless the question has a [`Listing`].
+    /// The only field that is set if the question has a [`Listing`], and empty otherwise.
     pub listed: Vec<ListedConfig>,
     /// Secret fields of the question that their plugins do not have.
     #[serde(default)]

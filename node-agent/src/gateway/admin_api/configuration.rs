@@ -29,10 +29,9 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`].
     pub async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
-        let plugins = &needs.plugins;
         let base = self.default_workspace().await?;
         let mut snapshot = KongSnapshot::default();
-        self.add_schemas(&base, &mut snapshot, plugins.clone())
+        self.add_schemas(&base, &mut snapshot, needs.plugins.clone())
             .await?;
 
         // Read the collections concurrently, so that Kong's workers and its database share the
@@ -48,26 +47,48 @@ impl AdminApi {
             self.consumer_groups(&groups_path),
         )?;
 
-        // Of the consumers, look up only those that an entity or the request refers to.
-        let attached = snapshot.rows.iter().flat_map(|row| &row.scope.consumer);
-        let references = attached.chain(&needs.consumers).cloned().collect();
-        let consumers = self.consumers(&base, references).await?;
         snapshot.objects = Objects {
             services,
             routes,
-            consumers,
+            consumers: Vec::new(),
             consumer_groups,
         };
+        self.complete_in(&base, &mut snapshot, needs).await?;
+        Ok(snapshot)
+    }
+
+    /// Adds what `needs` names to a snapshot that was read for other needs.
+    ///
+    /// # Errors
+    /// As [`Self::root`].
+    pub async fn complete(
+        &self,
+        snapshot: &mut KongSnapshot,
+        needs: &RequiredData,
+    ) -> Result<(), Failure> {
+        self.complete_in(&self.default_workspace().await?, snapshot, needs)
+            .await
+    }
+
+    async fn complete_in(
+        &self,
+        base: &str,
+        snapshot: &mut KongSnapshot,
+        needs: &RequiredData,
+    ) -> Result<(), Failure> {
+        // Of the consumers, look up only those that an entity or the request refers to.
+        let attached = snapshot.rows.iter().flat_map(|row| &row.scope.consumer);
+        let references = attached.chain(&needs.consumers).cloned().collect();
+        snapshot.objects.consumers = self.consumers(base, references).await?;
 
         // Only the entities tell which other plugins need a schema.
         let configured = snapshot.rows.iter().map(|row| &row.plugin);
         let other_plugins = configured
-            .filter(|plugin| !plugins.contains(*plugin))
+            .chain(&needs.plugins)
+            .filter(|plugin| !snapshot.schemas.contains_key(*plugin))
             .cloned()
             .collect();
-        self.add_schemas(&base, &mut snapshot, other_plugins)
-            .await?;
-        Ok(snapshot)
+        self.add_schemas(base, snapshot, other_plugins).await
     }
 
     /// The service, route and consumer that a plugin entity applies to, by name where they have
@@ -135,7 +156,7 @@ impl AdminApi {
 
     /// All rows of a collection; none where this Kong does not have it.
     async fn objects<T: DeserializeOwned + Send>(&self, path: &str) -> Result<Vec<T>, Failure> {
-        let (status, _) = self.get_page(&format!("{path}?size=1")).await?;
+        let (status, _) = self.request(Method::GET, &format!("{path}?size=1")).await?;
         let mut objects = Vec::new();
         if status == StatusCode::NOT_FOUND {
             return Ok(objects);

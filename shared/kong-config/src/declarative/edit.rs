@@ -33,7 +33,7 @@ use crate::schema::Schema;
 use crate::scope::ScopeKind;
 
 /// All that kctl may change in a declarative configuration.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Edit {
     /// The entries to write. Each replaces the row with its plugin and scope, or is added.
     pub put: Vec<Entry>,

@@ -38,6 +38,13 @@ impl Question {
         let index = Index::new(&kong.objects);
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
+        // A listing comes without a request.
+        if let Some(listing) = &self.list {
+            return Answer {
+                listed: listing.list_configs(&self.stored, kong, &index),
+                ..Answer::default()
+            };
+        }
 
         // Step 2: compare.
         let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
@@ -66,14 +73,10 @@ impl Question {
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, kong);
 
-        let listed = match &self.list {
-            Some(listing) => listing.list_configs(&self.stored, kong, &index),
-            None => Vec::new(),
-        };
         Answer {
             comparison,
             set,
-            listed,
+            listed: Vec::new(),
             unknown_secrets: self.find_unknown_secrets(kong),
             digest: UNKNOWN_DIGEST,
             forecast: Forecast::default(),

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use async_trait::async_trait;
-use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::declarative::{DeclarativeError, Edit};
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::schema::Schema;
 use kctl_shared::codes::Code;
@@ -41,6 +41,15 @@ pub(crate) struct CachedNames {
     /// The file's modification time and size.
     stamp: (SystemTime, u64),
     names: Names,
+}
+
+/// One change applies the same edit three times: to check it, to make it, and to verify it. Each
+/// would parse the whole file.
+#[derive(Debug)]
+pub(crate) struct LastEdit {
+    edit: Edit,
+    former: String,
+    edited: String,
 }
 
 impl Kong {
@@ -88,6 +97,28 @@ impl Kong {
             })
     }
 
+    fn apply_edit(&self, edit: &Edit, text: &str) -> Result<String, DeclarativeError> {
+        // Use the schemas of the running releases, which may have changed since `edit` was planned.
+        let mut edit = edit.clone();
+        edit.schemas
+            .extend(self.schemas().of(&self.running_plugins()));
+
+        let mut last_edit = self.entity_state.last_edit.lock();
+        if let Some(last) = &*last_edit
+            && last.edit == edit
+            && (text == last.former || text == last.edited)
+        {
+            return Ok(last.edited.clone());
+        }
+        let edited = edit.apply(text)?;
+        *last_edit = Some(LastEdit {
+            edit,
+            former: text.to_owned(),
+            edited: edited.clone(),
+        });
+        Ok(edited)
+    }
+
     /// Returns the file and its edited text, after checking that loading this text changes only the
     /// entries in `edit`. Returns `None` if there is nothing to load.
     ///
@@ -103,7 +134,7 @@ impl Kong {
             &self.identity().rights,
             &self.targets,
         )?;
-        let edited = edit.apply(&file.text);
+        let edited = self.apply_edit(edit, &file.text);
         if edited.as_ref() == Ok(&file.text) && !kong_differs {
             return Ok(None);
         }
@@ -129,9 +160,7 @@ impl Configurations for Kong {
     async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
         self.detect_version().await?;
         let declarative = self.read_prepared()?.home() != ConfigHome::Database;
-        let snapshot = self
-            .read_with_listings(|api| async move { api.configuration(needs).await })
-            .await?;
+        let snapshot = self.read_snapshot(needs).await?;
         Ok(KongSnapshot {
             declarative,
             ..snapshot
@@ -184,17 +213,13 @@ impl Configurations for Kong {
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let _change_guard = self.change_lock.lock().await;
-        // Use the schemas of the running releases, which may have changed since `edit` was planned.
-        let mut edit = edit.clone();
-        edit.schemas
-            .extend(self.schemas().of(&self.running_plugins()));
         // Remember which entries of the file are kctl's.
         self.record_managed_entries(
             edit.put.iter().filter_map(|entry| entry.id.clone()),
             &edit.delete,
         )?;
 
-        let Some((file, text)) = self.plan_declarative_edit(&edit, kong_differs).await? else {
+        let Some((file, text)) = self.plan_declarative_edit(edit, kong_differs).await? else {
             return Ok(BTreeMap::new());
         };
         // Write the text to a temporary file. `commit` below puts it in place.

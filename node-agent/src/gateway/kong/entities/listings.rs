@@ -7,9 +7,10 @@ use std::fs;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_shared::spec::{ConfigHome, Failure};
 
-use crate::gateway::admin_api::{AdminApi, PageCache};
+use crate::gateway::admin_api::AdminApi;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessId, ProcessTree};
 
@@ -25,7 +26,14 @@ pub(crate) struct LoadedVersion {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Listings(tokio::sync::Mutex<Option<(LoadedVersion, PageCache)>>);
+pub(crate) struct Listings(tokio::sync::Mutex<Option<Listing>>);
+
+#[derive(Debug)]
+struct Listing {
+    version: LoadedVersion,
+    needs: RequiredData,
+    snapshot: KongSnapshot,
+}
 
 impl Kong {
     /// A client that has time for Kong to load the declarative file. Any request may reach the
@@ -60,28 +68,34 @@ impl Kong {
             .map(|hash| LoadedVersion { hash, workers }))
     }
 
-    /// Runs `read` with a client that reuses the pages of earlier readings, if they still hold.
-    pub(super) async fn read_with_listings<T, F>(
+    /// Reuses the last listing if it still holds.
+    pub(super) async fn read_snapshot(
         &self,
-        read: impl FnOnce(AdminApi) -> F,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<T, Failure>>,
-    {
+        needs: &RequiredData,
+    ) -> Result<KongSnapshot, Failure> {
         let api = self.patient_api()?;
         let Some(version) = self.read_loaded_version(&api).await? else {
-            return read(api).await;
+            return api.configuration(needs).await;
         };
-        let mut listings = self.entity_state.listings.0.lock().await;
-        let cache = match listings.take() {
-            Some((cached_version, cache)) if cached_version == version => cache,
-            _ => PageCache::default(),
+
+        let mut last = self.entity_state.listings.0.lock().await;
+        let snapshot = match last.take().filter(|listing| listing.version == version) {
+            Some(mut listing) => {
+                if listing.needs != *needs {
+                    api.complete(&mut listing.snapshot, needs).await?;
+                }
+                listing.snapshot
+            }
+            None => api.configuration(needs).await?,
         };
-        let result = read(api.clone().caching_in(&cache)).await?;
         if self.read_loaded_version(&api).await?.as_ref() == Some(&version) {
-            *listings = Some((version, cache));
+            *last = Some(Listing {
+                version,
+                needs: needs.clone(),
+                snapshot: snapshot.clone(),
+            });
         }
-        Ok(result)
+        Ok(snapshot)
     }
 }
 

@@ -18,7 +18,7 @@ use super::change::{compare, confirm, confirm_and_apply};
 use super::files::Files;
 use super::plan::coverage::covers;
 use super::plan::releases::build_removal;
-use super::plan::{self, Plan, Timing};
+use super::plan::{self, Plan, Timing, list_deleted_ids};
 use super::plugins::PluginChanges;
 use super::report::{self, DiffOutput, print_error_for_scripts};
 use super::saved_plan;
@@ -120,11 +120,7 @@ async fn write_configs(
     fingerprint: Option<String>,
 ) -> Outcome {
     // Files with only plugins also suit a group whose configurations kctl may not write.
-    if files.lists_plugins
-        && files.request.configs.is_empty()
-        && files.request.delete.is_empty()
-        && !files.request.prune
-    {
+    if has_only_plugins(files) {
         return DiffOutput::new(Default::default(), Some(files)).print(ctx);
     }
     let watch = args.plugins.rollout.watch;
@@ -137,6 +133,11 @@ async fn write_configs(
         fingerprint,
     )
     .await
+}
+
+fn has_only_plugins(files: &Files) -> bool {
+    let request = &files.request;
+    files.lists_plugins && request.configs.is_empty() && request.delete.is_empty() && !request.prune
 }
 
 async fn execute(
@@ -174,6 +175,7 @@ async fn execute(
     lock.map_or(Ok(()), |lock| lock.save())?;
 
     if !plan.is_read_only {
+        spare_configs_of_removals(ctx, &mut files, &changes.removals).await?;
         let is_reviewed = !args.flow.yes || args.plan.is_some();
         let fingerprint = if is_reviewed {
             compare_with_plan(ctx, &files, &plan).await?
@@ -192,7 +194,9 @@ async fn execute(
             detach: args.flow.detach && changes.removals.is_empty(),
             ..args.flow.clone()
         };
-        write_configs(ctx, &files, &flow, args, fingerprint).await?;
+        if !has_only_plugins(&files) || !ctx.printer.is_table() {
+            write_configs(ctx, &files, &flow, args, fingerprint).await?;
+        }
     }
     remove_plugins(ctx, &changes, args).await
 }
@@ -216,6 +220,23 @@ fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> O
         .lock
         .as_ref()
         .map_or(Ok(()), |lock| lock.ensure_writable())
+}
+
+/// Leaves the configurations of removed plugins to their removals, so that `plugin undo` restores
+/// them too. For that, it turns a prune into a list of deletions.
+async fn spare_configs_of_removals(
+    ctx: &CommandContext,
+    files: &mut Files,
+    removals: &[String],
+) -> Outcome {
+    if removals.is_empty() || !files.request.prune {
+        return Ok(());
+    }
+    let comparison = compare(ctx, &files.request).await?;
+    files.request.prune = false;
+    files.request.delete =
+        list_deleted_ids(&comparison.changes, |plugin| !removals.contains(plugin));
+    Ok(())
 }
 
 /// Compares again, because a rollout can take hours. Returns the fingerprint if the plan covers all

@@ -168,15 +168,22 @@ async fn select_first_values(
     }
     let mut first = files.filter_by_plugin(|plugin| plugins.contains(plugin));
     first.request.prune = false;
-    first.request.delete = changes
-        .iter()
-        .filter(|change| change.action == Action::Delete && plugins.contains(&change.plugin))
-        .map(|change| change.id.clone())
-        .collect();
+    first.request.delete = list_deleted_ids(changes, |plugin| plugins.contains(plugin));
 
     let report = DiffOutput::new(compare(ctx, &first.request).await?, Some(&first));
     let is_accepted = report.problems.iter().all(|problem| problem.awaits_deck);
     Ok(is_accepted.then_some(first))
+}
+
+pub fn list_deleted_ids(
+    changes: &[ConfigChange],
+    includes_plugin: impl Fn(&String) -> bool,
+) -> Vec<String> {
+    changes
+        .iter()
+        .filter(|change| change.action == Action::Delete && includes_plugin(&change.plugin))
+        .map(|change| change.id.clone())
+        .collect()
 }
 
 /// Also returns the files without the deferred configurations, as the answer numbers them.

@@ -199,6 +199,21 @@ fn only_prune_plugins_removes_a_plugin_and_an_export_restores_it() {
 }
 
 #[test]
+fn the_undo_of_a_pruned_plugin_restores_its_configurations() {
+    let repository = Repository::start(LIMIT, json!({"limit": 7}));
+    repository.write(json!({"_kctl": {"plugins": []}}));
+    repository
+        .run("apply -f kong.json -y --prune --prune-plugins")
+        .ok();
+    repository
+        .run("diff -f kong.json --prune --prune-plugins --exit-code")
+        .ok();
+
+    repository.run("plugin undo gate --all-nodes -y").ok();
+    assert_eq!(repository.config_in_kong()["limit"], 7);
+}
+
+#[test]
 fn a_failed_probe_rolls_the_release_back_and_writes_no_value() {
     let repository = Repository::start(LIMIT, json!({"limit": 7}));
     repository.commit("1.1.0", LIMIT, json!({"limit": 8}));

@@ -131,7 +131,7 @@ fn a_configuration_that_returns_does_not_block_a_batch_with_one_applier() {
             "beta",
             "--all-nodes",
             "--yes",
-            "--step",
+            "--step=detach",
             "--detach",
         ])
         .ok();

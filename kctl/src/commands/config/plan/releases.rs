@@ -1,13 +1,14 @@
 //! The installs and removals of a plan: what they change, and whether the leader would start them.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use kctl_control_plane::state::batch::MAX_BATCH;
 use kctl_package::Package;
 use kctl_package::diff::Change;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{PluginView, RemoveRequest, RolloutPolicy};
+use kctl_shared::proto::v1::{PluginView, RemovePreview, RemoveRequest, RolloutPolicy};
 use kctl_shared::version;
 use serde::Serialize;
 
@@ -61,7 +62,7 @@ pub struct Removal {
     pub plugin: String,
     pub version: String,
     /// How many Kong has now, including those that kctl does not manage. `None` if that is unknown.
-    pub configurations: Option<u32>,
+    pub configurations: Option<usize>,
 }
 
 impl Install {
@@ -223,12 +224,18 @@ pub async fn plan_removals(
                 .find_current(plugin)
                 .map(|view| view.version.clone())
                 .unwrap_or_default(),
-            configurations: preview
-                .filter(|preview| preview.unknown.is_none())
-                .map(|preview| preview.references),
+            configurations: preview.as_ref().and_then(count_configurations),
         });
     }
     Ok(removals)
+}
+
+/// Without a database, the preview has each configuration once for every node.
+fn count_configurations(preview: &RemovePreview) -> Option<usize> {
+    let is_complete =
+        preview.unknown.is_none() && preview.entities.len() == preview.references as usize;
+    let ids: BTreeSet<_> = preview.entities.iter().map(|entity| &entity.id).collect();
+    is_complete.then_some(ids.len())
 }
 
 /// A removal with the options of the installs, as far as a removal has them.

@@ -19,7 +19,7 @@ use crate::harness::{self, RealKong};
 
 /// What ten times the routes may cost.
 const GROWTH_TARGET: Target = Target::AtMost(12.0);
-/// The time of `config set` with many routes, as a multiple of Kong's own load.
+/// The time of `config set`, as a multiple of Kong's own load.
 const SET_TARGET: Target = Target::AtMost(2.0);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -36,7 +36,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     }
     let [few, many] = [FEW, MANY].map(|routes| measure(real_kong, routes, rounds));
 
-    for (routes, measured, target) in [(FEW, &few, None), (MANY, &many, Some(SET_TARGET))] {
+    for (routes, measured) in [(FEW, &few), (MANY, &many)] {
         report.figure(
             &format!("{routes} routes: Kong loads the file"),
             measured.load_seconds,
@@ -47,7 +47,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
             &format!("{routes} routes: `config set` ÷ that"),
             ratio,
             "×",
-            target,
+            SET_TARGET,
         );
     }
     for ((label, small, unit), (_, large, _)) in few.costs.into_iter().zip(many.costs) {

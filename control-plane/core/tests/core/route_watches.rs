@@ -41,7 +41,7 @@ fn scope(route: Option<&str>, service: Option<&str>, is_partial: bool) -> RouteS
 }
 
 #[test]
-fn all_nodes_watch_a_checked_release_until_it_ends() {
+fn all_nodes_watch_a_checked_release_from_its_first_dispatch_until_it_ends() {
     for (check, plugin) in [
         (TrafficCheck::Enforce, Some("golden")),
         (TrafficCheck::Off, None),
@@ -49,6 +49,12 @@ fn all_nodes_watch_a_checked_release_until_it_ends() {
         let mut world = World::new(1, 3);
         world.policy.traffic = check;
         world.install("1.0.0");
+        world.run_until("the first dispatch", |world| {
+            world.operation().steps[0]
+                .nodes
+                .values()
+                .all(|entry| entry.grant.is_some())
+        });
         for node in world.nodes() {
             let selector = find_selector(&world, &node).unwrap_or_default();
             assert_eq!(selector.plugin.as_deref(), plugin);

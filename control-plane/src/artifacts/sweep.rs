@@ -154,7 +154,7 @@ impl Artifacts {
         Ok(digests)
     }
 
-    /// Has every member sweep now. Returns those that may still have one of `digests`.
+    /// Starts a sweep on every member. Returns the members that may still have one of `digests`.
     pub async fn sweep_all_members(&self, digests: &BTreeSet<Digest>) -> Vec<u64> {
         let index = self.consensus.applied_index();
         let sweeps = self

@@ -94,7 +94,7 @@ pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -
 
 /// Those of `releases` that are not among the `keep` last used of their plugin, oldest first.
 ///
-/// Those that were never installed are counted apart, so that they displace no proven release.
+/// Uploads without an install have their own count, so that they displace no proven release.
 pub fn list_older<'a>(
     state: &ClusterState,
     releases: impl Iterator<Item = &'a Release>,

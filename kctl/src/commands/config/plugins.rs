@@ -75,7 +75,7 @@ impl PluginChanges {
         })
     }
 
-    /// Packs the sources and lints those that differ. Also fills in [`Files::unlisted`].
+    /// Packs the sources and lints the changed plugins. Also fills in [`Files::unlisted`].
     ///
     /// # Errors
     /// Those of packing and of the linter; `CONFIG_PLUGIN_VERSION`, `PLUGIN_TWICE`.

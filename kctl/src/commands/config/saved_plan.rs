@@ -111,7 +111,7 @@ impl SavedPlan {
         self.kctl_plan == FORECAST_FORMAT
     }
 
-    /// Fills `changes` with the plan's installs and removals, except those that are done.
+    /// Fills `changes` with the plan's remaining installs and removals.
     ///
     /// # Errors
     /// `CONFIG_PLAN_OUTDATED`, `CONFIG_PLAN_INVALID`.

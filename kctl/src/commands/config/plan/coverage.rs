@@ -1,4 +1,4 @@
-//! Decides whether the changes that are due now are among those that a person has reviewed.
+//! Decides whether a person has reviewed every change that is due now.
 //!
 //! Fewer changes are fine: decK deletes a route's configurations with it, and an interrupted `apply`
 //! has made some already.

@@ -61,7 +61,7 @@ pub struct DroppedValue {
 pub struct Removal {
     pub plugin: String,
     pub version: String,
-    /// How many Kong has now, including those that kctl does not manage. `None` if that is unknown.
+    /// The number of the plugin's configurations in Kong, managed or not. `None` if unknown.
     pub configurations: Option<usize>,
 }
 

@@ -12,7 +12,7 @@
 //! Nothing of this is on the disk, so a crash at any point only postpones the deletion.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -50,14 +50,18 @@ pub(super) struct Sweeper {
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
+impl Sweeper {
+    fn lock_reservations(&self) -> MutexGuard<'_, Vec<Weak<BTreeSet<Digest>>>> {
+        self.reservations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Artifacts {
     pub fn reserve(&self, digests: BTreeSet<Digest>) -> Reservation {
         let reservation = Arc::new(digests);
-        let mut all = self
-            .sweeper
-            .reservations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.sweeper.lock_reservations();
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&reservation));
         reservation
@@ -84,12 +88,7 @@ impl Artifacts {
         mut digests: BTreeSet<Digest>,
     ) -> Result<BTreeSet<Digest>, Fault> {
         // Reservations first: an upload ends its own only after the catalogue has the release.
-        let reservations = self
-            .sweeper
-            .reservations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let reservations = self.sweeper.lock_reservations().clone();
         for reservation in reservations.iter().filter_map(Weak::upgrade) {
             digests = &digests - &reservation;
         }

@@ -54,6 +54,7 @@ async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -
         env_values: saved.env_values.clone(),
         show_env_values: args.files.show_env_values,
         outcome: report::UNCHANGED,
+        lists_plugins: saved.is_forecast(),
         ..Files::default()
     };
     let mut changes = PluginChanges::none(ctx, &files, &args.plugins, &args.flow).await?;
@@ -96,19 +97,7 @@ async fn apply_only_configs(
         changes.lock.as_ref()
     };
     lock.map_or(Ok(()), |lock| lock.ensure_writable())?;
-    match write_configs(ctx, files, &args.flow, args, fingerprint).await {
-        // A group whose configurations kctl may not write is fine if it has those of the files.
-        Err(CliError::Fault(fault))
-            if fault.code == Code::CONFIG_UNSUPPORTED && files.lists_plugins =>
-        {
-            let report = DiffOutput::new(compare(ctx, &files.request).await?, Some(files));
-            if report.has_differences() {
-                return Err(fault.into());
-            }
-            report.print(ctx)?;
-        }
-        outcome => outcome?,
-    }
+    write_configs(ctx, files, &args.flow, args, fingerprint).await?;
     lock.map_or(Ok(()), |lock| lock.save())
 }
 
@@ -119,12 +108,12 @@ async fn write_configs(
     args: &ApplyArgs,
     fingerprint: Option<String>,
 ) -> Outcome {
-    // Files with only plugins also suit a group whose configurations kctl may not write.
+    // Without configurations, no node needs an Admin API.
     if has_only_plugins(files) {
-        return DiffOutput::new(Default::default(), Some(files)).print(ctx);
+        return print_no_changes(ctx, files);
     }
     let watch = args.plugins.rollout.watch;
-    confirm_and_apply(
+    match confirm_and_apply(
         ctx,
         files.request.clone(),
         Some(files),
@@ -133,6 +122,23 @@ async fn write_configs(
         fingerprint,
     )
     .await
+    {
+        // A group whose configurations kctl may not write is fine if it has those of the files.
+        Err(CliError::Fault(fault))
+            if fault.code == Code::CONFIG_UNSUPPORTED && files.lists_plugins =>
+        {
+            let report = DiffOutput::new(compare(ctx, &files.request).await?, Some(files));
+            if !report.changes.is_empty() {
+                return Err(fault.into());
+            }
+            report.print(ctx)
+        }
+        outcome => outcome,
+    }
+}
+
+fn print_no_changes(ctx: &CommandContext, files: &Files) -> Outcome {
+    DiffOutput::new(Default::default(), Some(files)).print(ctx)
 }
 
 fn has_only_plugins(files: &Files) -> bool {
@@ -174,31 +180,43 @@ async fn execute(
     }
     lock.map_or(Ok(()), |lock| lock.save())?;
 
-    if !plan.is_read_only {
-        spare_configs_of_removals(ctx, &mut files, &changes.removals).await?;
-        let is_reviewed = !args.flow.yes || args.plan.is_some();
-        let fingerprint = if is_reviewed {
-            compare_with_plan(ctx, &files, &plan).await?
-        } else {
-            None
-        };
-        if args.plan.is_some() && fingerprint.is_none() {
-            return Err(saved_plan::outdated(
-                "the plugins are installed, but their configurations in Kong",
-            )
-            .into());
-        }
-        let flow = FlowArgs {
-            // Ask again only about changes that the plan did not show.
-            yes: args.flow.yes || (fingerprint.is_some() && plan.deferred.is_empty()),
-            detach: args.flow.detach && changes.removals.is_empty(),
-            ..args.flow.clone()
-        };
-        if !has_only_plugins(&files) || !ctx.printer.is_table() {
-            write_configs(ctx, &files, &flow, args, fingerprint).await?;
-        }
+    if !has_only_plugins(&files) {
+        write_planned_configs(ctx, files, &changes.removals, &plan, args).await?;
+    } else if changes.is_empty() || !ctx.printer.is_table() {
+        // For people, the results of the other steps are enough.
+        print_no_changes(ctx, &files)?;
     }
     remove_plugins(ctx, &changes, args).await
+}
+
+async fn write_planned_configs(
+    ctx: &CommandContext,
+    mut files: Files,
+    removals: &[String],
+    plan: &Plan,
+    args: &ApplyArgs,
+) -> Outcome {
+    spare_configs_of_removals(ctx, &mut files, removals).await?;
+    let is_reviewed = !args.flow.yes || args.plan.is_some();
+    let fingerprint = if is_reviewed {
+        compare_with_plan(ctx, &files, plan).await?
+    } else {
+        None
+    };
+    if args.plan.is_some() && fingerprint.is_none() {
+        return Err(saved_plan::outdated(
+            "the plugins are installed, but their configurations in Kong",
+        )
+        .into());
+    }
+    let flow = FlowArgs {
+        // Ask again only about changes that the plan did not show.
+        yes: args.flow.yes || (fingerprint.is_some() && plan.deferred.is_empty()),
+        detach: args.flow.detach && removals.is_empty(),
+        ..args.flow.clone()
+    };
+
+    write_configs(ctx, &files, &flow, args, fingerprint).await
 }
 
 /// Finds what would otherwise stop the command only after its installs.

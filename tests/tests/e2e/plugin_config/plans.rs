@@ -3,7 +3,7 @@
 use std::fs;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::kong_nodes::create_entity;
+use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
 use kctl_tests::plugins;
 use serde_json::{Value, json};
 
@@ -254,4 +254,38 @@ fn apply_takes_more_plugins_than_one_batch() {
         repository.run("plugin list -o name").ok().lines().count(),
         34
     );
+}
+
+#[test]
+fn a_plan_for_a_group_with_its_own_files_installs_and_reports() {
+    let repository = Repository(Cluster::start_with(1, 1, &["--no-restart"]));
+    let own_file = repository.0.temp().join("own.yml");
+    fs::write(
+        &own_file,
+        "_format_version: '3.0'\nplugins: [{name: cors}]\n",
+    )
+    .unwrap();
+    restart_with_settings(
+        &repository.0.nodes()[0],
+        &[
+            ("database", "off"),
+            ("declarative_config", own_file.to_str().unwrap()),
+        ],
+    );
+    // An install ends only when the agent has seen its restarted Kong.
+    repository.commit("1.0.0", "", json!({}));
+    repository.run("plugin install ./gate --all-nodes").ok();
+
+    repository.commit("1.1.0", "", json!({}));
+    repository.write(json!({
+        "_kctl": {"plugins": [{"name": "gate", "source": "./gate"}]},
+        "plugins": [{"name": "cors"}],
+    }));
+    repository.run("diff -f kong.json --plan-out plan").ok();
+    repository.run("apply --plan plan -y").ok();
+    repository.run("diff -f kong.json --exit-code").ok();
+
+    let repeated = repository.run("apply --plan plan -y -o json").ok();
+    let report: Value = serde_json::from_str(&repeated).unwrap();
+    assert_eq!(report["unchanged"], 1);
 }

@@ -99,6 +99,7 @@ impl ConfigService for Api {
         let listing = Some(Listing {
             with_secrets: request.with_secrets,
             request: scope,
+            exact_scope: request.exact_scope,
         });
 
         // To list, compare an empty change, and have the agent also return what it found.

@@ -164,6 +164,9 @@ pub struct Listing {
     pub with_secrets: bool,
     /// Say which configurations Kong uses for a request of this scope.
     pub request: Option<Scope>,
+    /// List only the configurations that have exactly that scope. An older agent lists all.
+    #[serde(default)]
+    pub exact_scope: bool,
 }
 
 /// The agent's reply to a [`Question`].

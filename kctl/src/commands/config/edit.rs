@@ -4,13 +4,14 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigView, ConfigsRequest, PluginConfig};
+use kctl_shared::proto::v1::{ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig};
 use serde_json::{Map, Value};
 
 use super::change::{compare, confirm_and_apply};
 use super::report::DiffOutput;
 use super::show::{Secrets, fetch_configs, has_name, not_found_error, parse_scope, scope_parts};
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs};
+use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
@@ -25,7 +26,13 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         consumer_group: scope.consumer_group.clone(),
         ..PluginConfig::default()
     };
-    let existing = fetch_configs(ctx, &args.group.group, Secrets::Masked, Some(scope)).await?;
+    let listing = ListConfigsRequest {
+        group: args.group.group.clone(),
+        with_secrets: false,
+        request: Some(scope),
+        exact_scope: true,
+    };
+    let existing = ctx.client.unary(ConfigApi::list, listing).await?.configs;
     let mut config = existing
         .into_iter()
         .find(|view| has_same_plugin_and_scope(view, &new))

@@ -22,7 +22,10 @@ use crate::fail::{CliError, Outcome};
 use crate::output::note;
 use crate::progress::{WaitThrottle, show_warnings};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Polling delays the result by at most the time so far, divided by this.
+const POLL_DIVISOR: u32 = 40;
 
 /// The revision number with which the leader says that nothing had to be changed.
 const NO_NEW_REVISION: u32 = 0;
@@ -93,7 +96,8 @@ async fn wait_for_newest_revision(
     group: &str,
     flow: &FlowArgs,
 ) -> Outcome<Vec<ConfigRevisionView>> {
-    let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
+    let start = Instant::now();
+    let deadline = flow.timeout.map(|timeout| start + timeout);
     let mut last_message = String::new();
     let mut throttle = WaitThrottle::without_bars(flow.timeout);
     loop {
@@ -125,7 +129,8 @@ async fn wait_for_newest_revision(
             note!("still in progress; to see the state: {history}");
             return Err(CliError::Unfinished);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let pause = start.elapsed() / POLL_DIVISOR;
+        tokio::time::sleep(pause.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
     }
 }
 

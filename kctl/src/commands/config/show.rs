@@ -50,6 +50,7 @@ pub async fn fetch_configs(
         group: group.to_owned(),
         with_secrets: secrets == Secrets::Shown,
         request: scope,
+        exact_scope: false,
     };
     Ok(ctx.client.unary(ConfigApi::list, request).await?.configs)
 }

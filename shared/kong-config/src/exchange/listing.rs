@@ -18,10 +18,51 @@ use crate::schema::Schema;
 use crate::scope::Index;
 use crate::secret::Secrets;
 
+/// The configurations that a listing covers.
+enum Selection<'a> {
+    All,
+    Ids(BTreeSet<&'a str>),
+}
+
+impl<'a> Selection<'a> {
+    /// Selects a configuration if it has the scope in Kong or in the stored set.
+    fn of_scope(
+        scope: &Scope,
+        stored: &'a ConfigSet,
+        kong: &'a KongSnapshot,
+        index: &Index<'_>,
+    ) -> Self {
+        let scope = index.resolve_ids(scope);
+        let live_ids = kong
+            .rows
+            .iter()
+            .filter(|row| row.scope == scope)
+            .map(|row| row.id.as_str());
+        let stored_ids = stored
+            .entries
+            .iter()
+            .filter(|entry| index.resolve_ids(&entry.scope) == scope)
+            .filter_map(|entry| entry.id.as_deref());
+        Self::Ids(live_ids.chain(stored_ids).collect())
+    }
+
+    fn has(&self, id: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Ids(ids) => ids.contains(id),
+        }
+    }
+
+    fn has_entry(&self, entry: &Entry) -> bool {
+        self.has(entry.id.as_deref().unwrap_or_default())
+    }
+}
+
 impl Listing {
     pub(super) const UNMASKED: Self = Self {
         with_secrets: true,
         request: None,
+        exact_scope: false,
     };
 
     /// Sorted by plugin and scope.
@@ -31,8 +72,12 @@ impl Listing {
         kong: &KongSnapshot,
         index: &Index<'_>,
     ) -> Vec<ListedConfig> {
-        let mut configs = self.list_live(stored, kong, index);
-        configs.extend(self.list_missing(stored, kong));
+        let selection = match &self.request {
+            Some(scope) if self.exact_scope => Selection::of_scope(scope, stored, kong, index),
+            _ => Selection::All,
+        };
+        let mut configs = self.list_live(&selection, stored, kong, index);
+        configs.extend(self.list_missing(&selection, stored, kong));
         configs
             .sort_by(|a, b| (&a.entry.name, &a.entry.scope).cmp(&(&b.entry.name, &b.entry.scope)));
         configs
@@ -40,11 +85,12 @@ impl Listing {
 
     fn list_live(
         &self,
+        selection: &Selection<'_>,
         stored: &ConfigSet,
         kong: &KongSnapshot,
         index: &Index<'_>,
     ) -> Vec<ListedConfig> {
-        let comparison = compare_stored(stored, kong);
+        let comparison = compare_stored(selection, stored, kong);
         let managed_ids: BTreeSet<&str> = stored
             .entries
             .iter()
@@ -69,7 +115,7 @@ impl Listing {
         };
 
         let mut configs = Vec::new();
-        for row in &kong.rows {
+        for row in kong.rows.iter().filter(|row| selection.has(&row.id)) {
             let Some(entry) = self.export_row(row, kong, index) else {
                 continue;
             };
@@ -92,11 +138,20 @@ impl Listing {
         configs
     }
 
-    fn list_missing(&self, stored: &ConfigSet, kong: &KongSnapshot) -> Vec<ListedConfig> {
+    fn list_missing(
+        &self,
+        selection: &Selection<'_>,
+        stored: &ConfigSet,
+        kong: &KongSnapshot,
+    ) -> Vec<ListedConfig> {
         let live_ids: BTreeSet<&str> = kong.rows.iter().map(|row| row.id.as_str()).collect();
 
         let mut configs = Vec::new();
-        for entry in &stored.entries {
+        for entry in stored
+            .entries
+            .iter()
+            .filter(|entry| selection.has_entry(entry))
+        {
             if entry.id.as_deref().is_some_and(|id| live_ids.contains(id)) {
                 continue;
             }
@@ -140,12 +195,16 @@ impl Listing {
 }
 
 /// Compares the stored entries of the plugins that Kong has loaded.
-fn compare_stored(stored: &ConfigSet, kong: &KongSnapshot) -> Comparison {
+fn compare_stored(
+    selection: &Selection<'_>,
+    stored: &ConfigSet,
+    kong: &KongSnapshot,
+) -> Comparison {
     let wanted = stored
         .entries
         .iter()
         .enumerate()
-        .filter(|(_, entry)| kong.schemas.contains_key(&entry.name))
+        .filter(|(_, entry)| selection.has_entry(entry) && kong.schemas.contains_key(&entry.name))
         .collect();
     compare(&Input {
         wanted,

@@ -88,3 +88,46 @@ fn a_stored_entry_whose_route_is_gone_blocks_no_request() {
     assert!(answer.comparison.problems.is_empty());
     assert_eq!(answer.set.entries.len(), 1);
 }
+
+#[test]
+fn a_listing_of_one_scope_is_that_part_of_the_whole_listing() {
+    let mut kong = kong();
+    let stored = Question {
+        request: request("ra"),
+        ..Question::default()
+    }
+    .answer(&kong)
+    .set;
+    kong.add_row(&json!({"id": "1", "name": "p", "config": {"x": 2}}));
+    kong.add_row(&json!({"id": "2", "name": "p", "route": {"id": "b"}, "config": {"x": 3}}));
+
+    // The first is only stored, the second is named by id, and the third is global.
+    for (reference, name) in [
+        (Some("ra"), Some("ra")),
+        (Some("b"), Some("rb")),
+        (None, None),
+    ] {
+        let list = |exact_scope| {
+            let scope = Scope {
+                route: reference.map(str::to_owned),
+                ..Scope::default()
+            };
+            let listing = Listing {
+                with_secrets: false,
+                request: Some(scope),
+                exact_scope,
+            };
+            Question {
+                stored: stored.clone(),
+                list: Some(listing),
+                ..Question::default()
+            }
+            .answer(&kong)
+            .listed
+        };
+        let mut expected = list(false);
+        expected.retain(|listed| listed.entry.scope.route.as_deref() == name);
+        assert_eq!(expected.len(), 1);
+        assert_eq!(list(true), expected);
+    }
+}

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kctl_shared::codes::Code;
 
 use super::diff::diff;
-use super::entity::{build_body, comparable_form, default_form};
+use super::entity::{build_body, comparable_form, default_form, is_written_alike};
 use super::live::Row;
 use super::matching::Match;
 use super::{Action, Change, Input};
@@ -56,6 +56,12 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         )?;
 
         let body = build_body(wanted, &pair.id, config, live.as_ref());
+        if let Some(live) = &live
+            && pair.keeps_id()
+            && is_written_alike(&body, live, wanted.schema)
+        {
+            return Ok(None);
+        }
         let schema = Some(wanted.schema);
         let new = comparable_form(&body, schema);
         // An entity that changes its id is re-created, so it is shown like a new one.

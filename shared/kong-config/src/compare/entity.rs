@@ -97,6 +97,24 @@ pub(super) fn comparable_form(entity: &Map<String, Value>, schema: Option<&Schem
     })
 }
 
+/// Whether both spell each field of the comparable form alike. That holds for most unchanged
+/// entities, and is much quicker to tell than whether their forms are equal.
+pub(super) fn is_written_alike(
+    body: &Map<String, Value>,
+    live: &Map<String, Value>,
+    schema: &Schema,
+) -> bool {
+    let protocols = |entity| {
+        string_set(entity, "protocols")
+            .unwrap_or_else(|| schema.protocols.iter().map(String::as_str).collect())
+    };
+    let other_fields = ["enabled", "instance_name", "tags", "ordering", "config"];
+    other_fields
+        .into_iter()
+        .all(|name| body.get(name) == live.get(name))
+        && protocols(body) == protocols(live)
+}
+
 /// The comparable form of an entity that has only defaults. A creation or deletion is shown as
 /// the difference from it.
 pub(super) fn default_form(schema: Option<&Schema>) -> Value {

@@ -32,6 +32,7 @@ mod render;
 mod restart;
 mod schema_change;
 mod scratch_setup;
+mod self_contained;
 pub(super) mod servers;
 mod without_spec;
 

@@ -141,6 +141,30 @@ impl PreflightRunner<'_> {
         Err(failure)
     }
 
+    /// A quicker test for releases that cannot affect Kong's bundled plugins, which take half of a
+    /// start. Returns `None` if [`Self::test_change`] has to decide.
+    pub(crate) async fn test_without_bundled_plugins(
+        &self,
+        conf: &[u8],
+        wanted: &WantedPlugins,
+    ) -> Option<Result<Checked, Failure>> {
+        // Kong would reject the bundled plugins' entities in the node's file or database.
+        if self.declarative_file.is_some()
+            || self.dialect.preflight_support == PreflightSupport::BootOnDatabase
+        {
+            return None;
+        }
+        // A managed plugin may replace a bundled one.
+        let kept = wanted.listed.keys().map(ToString::to_string).collect();
+        let settings = Settings::new(self, conf)
+            .ok()?
+            .with_fewer_bundled_plugins(kept)?;
+        match self.run_checks(&settings).await {
+            Err(failure) if failure.code != Code::KONG_HANGS => None,
+            result => Some(result),
+        }
+    }
+
     /// Returns Kong's error if it is certain that the node's `current` kong.conf does not load.
     pub async fn find_existing_failure(&self, current: &[u8]) -> Option<Failure> {
         let without_new_releases = Self {

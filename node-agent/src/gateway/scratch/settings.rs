@@ -18,7 +18,6 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::preflight::PreflightRunner;
-use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::identity::{Identity, Source};
 use crate::gateway::installation::resolve;
@@ -194,15 +193,17 @@ impl Settings {
         Some(settings)
     }
 
-    /// As [`Self::for_parse`], but without Kong's bundled plugins, apart from those that `wanted`
-    /// replaces. Returns `None` if the node does not list `bundled`.
-    pub fn without_bundled_plugins(&self, wanted: &WantedPlugins) -> Option<ScratchConfig> {
-        let mut plugins = BTreeSet::from_iter(self.plugins.clone());
-        plugins.take("bundled")?;
-        plugins.extend(wanted.listed.keys().map(ToString::to_string));
-        let mut settings = self.for_parse();
-        settings.set("plugins", Vec::from_iter(plugins).join(","));
-        Some(settings)
+    /// Keeps only `kept` of Kong's bundled plugins. Returns `None` if the node does not list
+    /// `bundled`, or has plugin servers.
+    pub fn with_fewer_bundled_plugins(mut self, kept: Vec<String>) -> Option<Self> {
+        let mut plugins = BTreeSet::from_iter(self.plugins);
+        if !plugins.remove("bundled") || self.lua_plugins.is_some() {
+            return None;
+        }
+        plugins.extend(kept);
+        self.plugins = Vec::from_iter(plugins);
+        self.inherited.set("plugins", self.plugins.join(","));
+        Some(self)
     }
 
     /// What every started scratch Kong has.

@@ -220,7 +220,20 @@ impl Kong {
             ..self.preflight_runner(&cli, &environment, &directory, mode)
         };
 
-        match runner.test_change(&edited, &conf.text).await {
+        let is_unused = !existing_configs.is_empty()
+            && existing_configs
+                .iter()
+                .all(|configs| configs.entities.is_empty());
+        let result = if is_unused
+            && let Some(prepared) = &prepared
+            && self.is_self_contained_upgrade(wanted, prepared)
+            && let Some(result) = runner.test_without_bundled_plugins(&edited, wanted).await
+        {
+            result
+        } else {
+            runner.test_change(&edited, &conf.text).await
+        };
+        match result {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
             // If the running Kong reaches its database, the error is about another database that
             // the plugin uses. That is a failure of the release, not an outage.

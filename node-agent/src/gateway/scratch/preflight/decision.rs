@@ -42,9 +42,6 @@ impl PreflightRunner<'_> {
     pub(super) async fn run_checks(&self, settings: &Settings) -> Result<Checked, Failure> {
         match self.choose_order(settings) {
             CheckOrder::ParseFirst => {
-                if self.passes_without_bundled_plugins(settings).await? {
-                    return Ok(Checked::PARSED);
-                }
                 let parsed = self.parse(&settings.for_parse()).await?;
                 self.conclude(settings, parsed, BootCheck::NotRunYet).await
             }
@@ -66,23 +63,6 @@ impl PreflightRunner<'_> {
                     .await
             }
         }
-    }
-
-    /// A shorter parse check for the new releases of a rollout. Kong's bundled plugins take most of
-    /// the full check's time, and by default the first wave starts a Kong with all of them.
-    async fn passes_without_bundled_plugins(&self, settings: &Settings) -> Result<bool, Failure> {
-        let tests_new_releases = !self.existing_configs.is_empty();
-        if !tests_new_releases || self.declarative_file.is_some() || self.is_boot_required(settings)
-        {
-            return Ok(false);
-        }
-        let Some(config) = self
-            .save_schemas
-            .and_then(|(_, wanted)| settings.without_bundled_plugins(wanted))
-        else {
-            return Ok(false);
-        };
-        Ok(self.parse(&config).await? == ParseOutcome::Passed)
     }
 
     /// Applies the rules at the top of this file. Runs the boot check if they still need it.

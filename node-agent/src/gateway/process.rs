@@ -36,6 +36,8 @@ const WORKER_TITLE: &str = "nginx: worker process";
 const DRAINING_TITLE: &str = "nginx: worker process is shutting down";
 /// The state in `/proc/PID/stat` of a process that has ended, but was not waited for.
 const ZOMBIE: char = 'Z';
+/// The state of a process that waits for an event.
+const SLEEPING: char = 'S';
 const MAX_SHOWN_TITLE_CHARS: usize = 80;
 
 /// Identifies a process for good: the system reuses pids, but not a pid with its start time.
@@ -150,6 +152,15 @@ pub fn signal(pid: i32, signal: Signal) {
 pub fn kill_hung(worker: ProcessId) {
     tracing::warn!(worker.pid, "killing an old worker that hangs");
     signal(worker.pid, Signal::KILL);
+}
+
+/// Whether the process has work that it has not finished. A stopped one may have.
+pub fn is_busy(process: ProcessId) -> bool {
+    Process::new(process.pid)
+        .and_then(|process| process.stat())
+        .is_ok_and(|stat| {
+            stat.starttime == process.started && !matches!(stat.state, SLEEPING | ZOMBIE)
+        })
 }
 
 pub fn is_child(pid: i32, parent: i32) -> bool {

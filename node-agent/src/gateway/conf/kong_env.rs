@@ -38,6 +38,8 @@ const DEFAULT_UPDATE_FREQUENCY: f64 = 5.0;
 
 /// A safety margin on the time that a change takes to reach a read replica.
 const REPLICA_MARGIN_MS: u64 = 1000;
+/// For the rebuild of a worker's plugins, and for timers that fire late.
+pub const REBUILD_MARGIN_MS: u64 = 500;
 
 /// Whether kctl may change this setting. All others must stay the same over a reload.
 pub(super) fn is_managed_key(key: &str) -> bool {
@@ -287,16 +289,17 @@ impl KongEnv {
     }
 
     /// Milliseconds from the end of [`Self::poll_ms`] until all workers use the change. It is 0 on
-    /// a control plane, which serves no clients.
+    /// a control plane, which serves no clients, and where the agent itself waits for the workers.
     pub fn rebuild_ms(&self) -> u64 {
-        /// For the rebuild itself, and for timers that fire late.
-        const MARGIN_MS: u64 = 500;
-        if self.role() == KongRole::ControlPlane {
+        // Before Kong 3, workers poll for events, so their sleep shows nothing.
+        let is_awaited_by_agent =
+            self.home() == ConfigHome::File && self.dialect.version.major_minor() >= (3, 0);
+        if self.role() == KongRole::ControlPlane || is_awaited_by_agent {
             return 0;
         }
         self.config_delay_ms()
             .saturating_sub(self.poll_ms())
-            .saturating_add(MARGIN_MS)
+            .saturating_add(REBUILD_MARGIN_MS)
     }
 
     /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in

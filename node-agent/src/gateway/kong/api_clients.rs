@@ -33,7 +33,7 @@ impl Kong {
 
     /// The Admin API, or an error where there is none.
     pub(super) fn entities_api(&self) -> Result<AdminApi, Failure> {
-        let prepared = self.read_prepared()?;
+        let prepared = self.read_prepared_cached()?;
         self.admin_api(&prepared).ok_or_else(|| {
             let message = "this node has no Admin API that the agent can use (admin_listen)";
             Failure::new(Code::NO_ADMIN_API, message)

@@ -11,6 +11,7 @@ pub(super) mod detach;
 mod file_drift;
 pub(super) mod listings;
 pub(super) mod memory_only;
+mod rebuild;
 mod rehearsal_plan;
 mod stored;
 

@@ -60,7 +60,7 @@ impl Traffic for Kong {
     }
 
     fn sample_traffic(&self) -> Option<TrafficSample> {
-        let prepared = self.read_prepared_cached()?;
+        let prepared = self.read_prepared_cached().ok()?;
         let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.sampler.lock();
         let mut sample = TrafficSample {
@@ -143,7 +143,7 @@ impl Traffic for Kong {
 impl Kong {
     /// As [`Self::read_prepared`], for what runs many times a second: parses the file only after it
     /// changed.
-    pub(super) fn read_prepared_cached(&self) -> Option<Arc<KongEnv>> {
+    pub(super) fn read_prepared_cached(&self) -> Result<Arc<KongEnv>, Failure> {
         let dialect = self.dialect();
         let file = dialect
             .prepared_file
@@ -155,14 +155,14 @@ impl Kong {
             && *cached_stamp == stamp
             && prepared.dialect == dialect
         {
-            return Some(prepared.clone());
+            return Ok(prepared.clone());
         }
 
         // Clear the outdated entry first, in case the file cannot be read.
         *cache = None;
-        let prepared = Arc::new(self.read_prepared().ok()?);
+        let prepared = Arc::new(self.read_prepared()?);
         *cache = Some((stamp, prepared.clone()));
-        Some(prepared)
+        Ok(prepared)
     }
 
     /// Sets the sampler up again if the serving workers have changed.

@@ -50,7 +50,7 @@ impl Kong {
     }
 
     fn any_api(&self) -> Option<AdminApi> {
-        let prepared = self.read_prepared_cached()?;
+        let prepared = self.read_prepared_cached().ok()?;
         self.status_api(&prepared)
             .or_else(|| self.admin_api(&prepared))
     }
@@ -63,7 +63,7 @@ impl Kong {
 
     /// Records an outage, if there is one. Does not wait for workers that crash or hang.
     pub(crate) async fn look_for_outage(&self) {
-        if let Some(prepared) = self.read_prepared_cached() {
+        if let Ok(prepared) = self.read_prepared_cached() {
             self.unless_unresponsive(&prepared, self.find_outage())
                 .await;
         }

@@ -2,12 +2,13 @@
 //! database *declares* kctl's configurations, which means writing them into Kong's declarative
 //! file.
 //!
-//! Loading that file replaces Kong's whole configuration. So every write takes three steps:
+//! Loading that file replaces Kong's whole configuration. So every write takes four steps:
 //!
 //! 1. [`Kong::plan_declarative_edit`] checks that loading the new text changes only the edited
 //!    entries.
 //! 2. The new text is posted to Kong.
 //! 3. The file is saved, if Kong has accepted the text.
+//! 4. The agent waits until Kong's workers use it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,14 +24,16 @@ use kctl_kong_config::schema::Schema;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure};
+use tokio::time::Instant;
 
-use super::file_drift;
 use super::listings::time_to_load;
+use super::{file_drift, rebuild};
 use crate::gateway::Configurations;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
-use crate::gateway::entities::declarative_plugins::invalid;
+use crate::gateway::entities::declarative_plugins::{DeclarativePlugins, invalid};
 use crate::gateway::kong::Kong;
+use crate::gateway::process::ProcessTree;
 
 /// The names of the plugins in the declarative file, or why it could not be read.
 type Names = Result<BTreeSet<String>, Failure>;
@@ -77,9 +80,7 @@ impl Kong {
         {
             return Some(cached.names.clone());
         }
-        let names = self
-            .read_declared_plugins(prepared)
-            .map(|declared| declared.map(|d| d.names()).unwrap_or_default());
+        let names = self.read_declared_names(prepared);
         *cache = stamp.map(|stamp| CachedNames {
             stamp,
             names: names.clone(),
@@ -87,9 +88,19 @@ impl Kong {
         Some(names)
     }
 
+    fn read_declared_names(&self, prepared: &KongEnv) -> Names {
+        let Some((text, place)) = self.read_declared_text(prepared)? else {
+            return Ok(BTreeSet::new());
+        };
+        match self.recall_plugins_of(&text) {
+            Some(names) => Ok(names),
+            None => Ok(DeclarativePlugins::parse(text, place)?.names()),
+        }
+    }
+
     /// The file that Kong loads at its next start.
     fn require_declarative_file(&self) -> Result<PathBuf, Failure> {
-        self.declarative_file_path(&self.read_prepared()?)
+        self.declarative_file_path(&*self.read_prepared_cached()?)
             .ok_or_else(|| {
                 let message = "this node has no declarative_config file, so Kong would lose the \
                 configurations at its next start";
@@ -159,7 +170,7 @@ impl Kong {
 impl Configurations for Kong {
     async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
         self.detect_version().await?;
-        let declarative = self.read_prepared()?.home() != ConfigHome::Database;
+        let declarative = self.read_prepared_cached()?.home() != ConfigHome::Database;
         let snapshot = self.read_snapshot(needs).await?;
         Ok(KongSnapshot {
             declarative,
@@ -174,7 +185,7 @@ impl Configurations for Kong {
     /// A hash that changes with Kong's plugin configurations, and with its declarative file.
     async fn configuration_digest(&self) -> Result<u64, Failure> {
         let api = self.patient_api()?;
-        if self.read_prepared()?.home() == ConfigHome::Database {
+        if self.read_prepared_cached()?.home() == ConfigHome::Database {
             return api.configuration_digest().await;
         }
         let mut hasher = DefaultHasher::new();
@@ -207,6 +218,10 @@ impl Configurations for Kong {
 
     /// Returns the entries of `edit` that Kong rejects, by id. If there are any, the file stays as
     /// it was.
+    #[cfg_attr(
+        not(test),
+        expect(clippy::disallowed_methods, reason = "it reads the clock")
+    )]
     async fn declare(
         &self,
         edit: &Edit,
@@ -233,7 +248,9 @@ impl Configurations for Kong {
         let api = self
             .entities_api()?
             .with_extra_time(time_to_load(text.len() as u64));
+        let load_start = Instant::now();
         let load_result = api.load_declarative(&text).await;
+        let load_time = load_start.elapsed();
         let rejections = load_result.map_err(|failure| match failure.code {
             Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
             _ => failure,
@@ -247,11 +264,15 @@ impl Configurations for Kong {
             return Err(invalid(file.place(), reason));
         }
 
-        if rejections.is_empty()
-            && let Some(staged) = staged
-        {
+        if !rejections.is_empty() {
+            return Ok(rejections);
+        }
+        if let Some(staged) = staged {
             staged.commit()?;
         }
-        Ok(rejections)
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
+            rebuild::wait_for_workers(&tree, &text, load_time).await;
+        }
+        Ok(BTreeMap::new())
     }
 }

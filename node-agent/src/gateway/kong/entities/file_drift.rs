@@ -83,7 +83,11 @@ pub(super) async fn check_only_edit_takes_effect(
 
 /// Whether Kong has loaded exactly this text.
 async fn has_loaded(api: &AdminApi, text: &str) -> Result<bool, Failure> {
-    Ok(api.configuration_hash().await? == Some(hex::encode(Md5::digest(text))))
+    Ok(api.configuration_hash().await? == Some(hash_like_kong(text)))
+}
+
+pub(super) fn hash_like_kong(text: &str) -> String {
+    hex::encode(Md5::digest(text))
 }
 
 async fn find_differences(

@@ -3,14 +3,17 @@
 //! One change is compared several times, and a complete listing costs Kong half as much as loading
 //! its whole file.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure};
 
-use crate::gateway::admin_api::AdminApi;
+use super::file_drift::hash_like_kong;
+use crate::gateway::admin_api::{AdminApi, Root};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessId, ProcessTree};
 
@@ -26,7 +29,10 @@ pub(crate) struct LoadedVersion {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Listings(tokio::sync::Mutex<Option<Listing>>);
+pub(crate) struct Listings {
+    entities: tokio::sync::Mutex<Option<Listing>>,
+    root: parking_lot::Mutex<Option<(LoadedVersion, Root)>>,
+}
 
 #[derive(Debug)]
 struct Listing {
@@ -39,7 +45,7 @@ impl Kong {
     /// A client that has time for Kong to load the declarative file. Any request may reach the
     /// worker that is busy with that.
     pub(super) fn patient_api(&self) -> Result<AdminApi, Failure> {
-        let file = self.declarative_file_path(&self.read_prepared()?);
+        let file = self.declarative_file_path(&*self.read_prepared_cached()?);
         let bytes = file
             .and_then(|path| fs::metadata(path).ok())
             .map_or(0, |metadata| metadata.len());
@@ -51,7 +57,7 @@ impl Kong {
         &self,
         api: &AdminApi,
     ) -> Result<Option<LoadedVersion>, Failure> {
-        let prepared = self.read_prepared()?;
+        let prepared = self.read_prepared_cached()?;
         // Before 3.0, Kong does not store the hash and the entities in one transaction.
         if prepared.home() == ConfigHome::Database
             || prepared.dialect.version < KongVersion::new(3, 0, 0)
@@ -68,6 +74,33 @@ impl Kong {
             .map(|hash| LoadedVersion { hash, workers }))
     }
 
+    /// Reuses the last answer to `GET /` if it still holds. Kong reads all plugin entities for it.
+    pub(crate) async fn read_root(&self, api: &AdminApi) -> Result<Root, Failure> {
+        let version = match self.read_loaded_version(api).await {
+            Ok(Some(version)) => version,
+            Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => return Err(failure),
+            Ok(None) | Err(_) => return api.root().await,
+        };
+        let last = &self.entity_state.listings.root;
+        if let Some((last_version, root)) = &*last.lock()
+            && *last_version == version
+        {
+            return Ok(root.clone());
+        }
+        let root = api.root().await?;
+        if self.read_loaded_version(api).await?.as_ref() == Some(&version) {
+            *last.lock() = Some((version, root.clone()));
+        }
+        Ok(root)
+    }
+
+    /// The plugins that `text` configures, if Kong has loaded this text and named them.
+    pub(super) fn recall_plugins_of(&self, text: &str) -> Option<BTreeSet<String>> {
+        let last = self.entity_state.listings.root.lock();
+        let (version, root) = last.as_ref()?;
+        (version.hash == hash_like_kong(text)).then(|| root.enabled.clone())
+    }
+
     /// Reuses the last listing if it still holds.
     pub(super) async fn read_snapshot(
         &self,
@@ -78,12 +111,16 @@ impl Kong {
             return api.configuration(needs).await;
         };
 
-        let mut last = self.entity_state.listings.0.lock().await;
+        let mut last = self.entity_state.listings.entities.lock().await;
+        if let Some(listing) = &*last
+            && listing.version == version
+            && listing.needs == *needs
+        {
+            return Ok(listing.snapshot.clone());
+        }
         let snapshot = match last.take().filter(|listing| listing.version == version) {
             Some(mut listing) => {
-                if listing.needs != *needs {
-                    api.complete(&mut listing.snapshot, needs).await?;
-                }
+                api.complete(&mut listing.snapshot, needs).await?;
                 listing.snapshot
             }
             None => api.configuration(needs).await?,

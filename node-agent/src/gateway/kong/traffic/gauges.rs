@@ -290,6 +290,7 @@ impl Kong {
         }
         let Some(prepared) = self
             .read_prepared_cached()
+            .ok()
             .filter(|prepared| has_proxy(prepared))
         else {
             return;

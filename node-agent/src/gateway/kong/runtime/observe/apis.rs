@@ -96,7 +96,7 @@ impl Kong {
         if self.recheck_known_outage().await.is_some() {
             return ApiAnswers::default();
         }
-        let root = async { Some(self.admin_api(prepared)?.root().await) };
+        let root = async { Some(self.read_root(&self.admin_api(prepared)?).await) };
         let (root, readiness) = join(root, self.recent_readiness(prepared)).await;
         ApiAnswers {
             root,

@@ -43,7 +43,7 @@ impl Kong {
     }
 
     fn find_age_of_last_request(&self) -> Option<Duration> {
-        let prepared = self.read_prepared_cached()?;
+        let prepared = self.read_prepared_cached().ok()?;
         let master = self.running_processes().ok()?.master.pid;
         let log = access_log::choose(self.prefix(), &prepared).ok()?;
         let metadata = fs::metadata(log_file::locate_for(master, self.prefix(), &log.name)).ok()?;
@@ -56,7 +56,7 @@ impl Kong {
         if !self.routes.lock().schedule.is_due(need, Instant::now()) {
             return;
         }
-        let Some(prepared) = self.read_prepared_cached() else {
+        let Ok(prepared) = self.read_prepared_cached() else {
             return self
                 .routes
                 .lock()

@@ -446,6 +446,9 @@ pub trait Configurations: Entities {
     /// As [`Entities::scan`].
     async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure>;
 
+    /// One plugin entity of the default workspace; `None` if Kong lacks it or does not answer.
+    async fn read_entity(&self, id: &str) -> Option<serde_json::Value>;
+
     /// The schema of a release that this node has run or tested.
     fn schema_of(&self, release: &Digest) -> Option<Schema>;
 

@@ -14,6 +14,7 @@
 //! file.
 
 pub mod exchange;
+mod messages;
 mod permission;
 mod question;
 mod round;
@@ -142,7 +143,7 @@ fn choose_pause(outcome: &Result<RoundOutcome, Failure>, report: &ConfigReport) 
     let has_late_data_planes = !report.late.is_empty();
     match outcome {
         // A person waits for the check of a task's first write.
-        Ok(RoundOutcome::Wrote) if report.scans == 1 => Duration::ZERO,
+        Ok(RoundOutcome::Wrote) if report.scans == 1 && report.pending > 0 => Duration::ZERO,
         Ok(RoundOutcome::Wrote) => SHORT_PAUSE,
         Ok(RoundOutcome::WroteNothing) if has_late_data_planes => RETRY_PAUSE,
         Ok(RoundOutcome::WroteNothing) => IDLE_PAUSE,

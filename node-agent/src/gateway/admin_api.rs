@@ -349,6 +349,15 @@ impl AdminApi {
             .map(to_printable_line))
     }
 
+    /// The plugin entity with this id in the default workspace.
+    ///
+    /// # Errors
+    /// As [`Self::delete`].
+    pub async fn entity(&self, id: &str) -> Result<Option<Value>, Failure> {
+        check_id(id)?;
+        self.get_optional(&format!("/plugins/{id}")).await
+    }
+
     /// Deletes by id, in every workspace. A missing entity counts as success.
     ///
     /// # Errors

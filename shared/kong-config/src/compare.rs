@@ -157,6 +157,18 @@ impl Change {
         self.action == Action::Update && path == "tags" && user_tags(old).eq(user_tags(new))
     }
 
+    /// Whether `entity`, which Kong has under this change's id, is the result of this creation or
+    /// update.
+    pub fn is_made_in(&self, entity: &Value, schema: Option<&Schema>) -> bool {
+        let (Some(body), Some(fields)) = (&self.body, entity.as_object()) else {
+            return false;
+        };
+        entity["name"] == self.plugin
+            && live_scope(fields) == self.scope
+            && entity::comparable_form(fields, schema)
+                == entity::comparable_form(&body.unpack(), schema)
+    }
+
     fn sort_key(&self) -> (&str, &Scope, &Scope, Action, &str) {
         (
             &self.plugin,

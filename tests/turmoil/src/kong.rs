@@ -415,6 +415,10 @@ impl Configurations for Kong {
         Err(no_configurations())
     }
 
+    async fn read_entity(&self, _id: &str) -> Option<serde_json::Value> {
+        None
+    }
+
     fn schema_of(
         &self,
         _: &kctl_shared::digest::Digest,

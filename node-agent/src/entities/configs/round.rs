@@ -35,11 +35,12 @@ use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::spec::{Entity, Failure, LatePlane, NodeSpec};
 use kctl_shared::time::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::FinishedTask;
 use super::exchange::Exchange;
+use super::messages::{Tense, describe, scrub_file_rejection, scrub_rejection, subject};
 use super::permission::{WritePermission, WriteWindow};
 use crate::entities::lease::{Lease, ensure_lease_lasts};
 use crate::gateway::Configurations;
@@ -48,6 +49,8 @@ use crate::gateway::Configurations;
 const MAX_DESCRIPTIONS: usize = 20;
 /// How many independent writes run at the same time. decK uses the same number.
 const CONCURRENT_WRITES: usize = 10;
+/// For more entities than this, a listing is about as quick as a request for each.
+const MAX_READ_BACK: usize = 10;
 /// Pause before a rejected configuration is written again. The cause may be gone by then, for
 /// example a plugin that was not loaded.
 const REFUSAL_RETRY_PAUSE: Duration = Duration::from_secs(60);
@@ -180,15 +183,44 @@ impl ConfigWorker {
         if outcome == RoundOutcome::Wrote {
             report_healed_drift(report, &diff, &remaining, set);
         }
+        if outcome == RoundOutcome::Wrote && remaining.write && self.read_back(&diff).await {
+            diff.changes.clear();
+            report.pending = 0;
+            self.finished_task = Some(FinishedTask {
+                task: task.clone(),
+                refused: BTreeMap::new(),
+            });
+        }
         report_differences(report, diff, &remaining, set, spec);
         report.late = self.find_late_planes(task, spec).await?;
 
-        // Only a round that wrote nothing shows that Kong matches. The next round checks what this
-        // one wrote.
+        // Only a round that wrote nothing shows that all entities match. After a write, the next
+        // round compares again.
         if outcome == RoundOutcome::WroteNothing {
             self.record_round_without_writes(task, digest, report);
         }
         Ok(outcome)
+    }
+
+    /// Checks a small edit of the declarative file entity by entity, so that the user need not wait
+    /// for the next comparison. Returns true only if Kong has every change.
+    async fn read_back(&self, diff: &RoundDiff) -> bool {
+        let Some(edit) = &diff.edit else {
+            return false;
+        };
+        let is_all_written = diff.refused.is_empty() && diff.due.len() == diff.changes.len();
+        if !is_all_written || diff.due.len() > MAX_READ_BACK {
+            return false;
+        }
+        for change in &diff.due {
+            let entity = self.gateway.read_entity(&change.id).await;
+            if !entity
+                .is_some_and(|entity| change.is_made_in(&entity, edit.schemas.get(&change.plugin)))
+            {
+                return false;
+            }
+        }
+        true
     }
 
     /// Tells the cached set that Kong has its revision, so that later differences count as drift.
@@ -631,69 +663,5 @@ fn to_entity(body: &Value) -> Entity {
         id,
         body: body.to_string(),
         ..Entity::default()
-    }
-}
-
-/// Kong's message without the secrets that it quotes from the configuration.
-fn scrub_rejection(
-    secrets: &BTreeMap<String, Secrets>,
-    subject: &str,
-    body: &Value,
-    why: &Failure,
-) -> Failure {
-    let all = Secrets::all();
-    let secrets = body["name"]
-        .as_str()
-        .and_then(|plugin| secrets.get(plugin))
-        .unwrap_or(&all);
-    let message = secrets.scrub(body, &why.message);
-    Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {message}"))
-}
-
-/// Like [`scrub_rejection`], for the entry `id` in an edit of the declarative file.
-fn scrub_file_rejection(
-    secrets: &BTreeMap<String, Secrets>,
-    edit: &Edit,
-    id: &str,
-    why: &Failure,
-) -> Failure {
-    let entry = edit
-        .put
-        .iter()
-        .find(|entry| entry.id.as_deref() == Some(id));
-    let body = entry.map(|entry| json!({ "name": entry.name, "config": entry.config }));
-    let subject = entry
-        .map(|entry| entry.scope.subject(&entry.name))
-        .unwrap_or_default();
-    scrub_rejection(secrets, &subject, &body.unwrap_or_default(), why)
-}
-
-/// How messages name the configuration: by its plugin and what it is attached to.
-fn subject(change: &Change) -> String {
-    change.names.subject(&change.plugin)
-}
-
-#[derive(Clone, Copy)]
-enum Tense {
-    /// Kong differs now.
-    Present,
-    /// Kong differed before the configuration was restored.
-    Past,
-}
-
-/// Describes a difference without any value, because values can be secret.
-fn describe(change: &Change, tense: Tense) -> String {
-    let [missing, left_over, differs] = match tense {
-        Tense::Present => ["is missing in Kong", "is left over in Kong", "differs in"],
-        Tense::Past => ["was missing", "was left over", "differed in"],
-    };
-    let subject = subject(change);
-    match change.action {
-        Action::Create => format!("{subject} {missing}"),
-        Action::Delete => format!("{subject} {left_over}"),
-        Action::Update => {
-            let fields: Vec<_> = change.fields.iter().map(|f| f.path.as_str()).collect();
-            format!("{subject} {differs} {}", fields.join(", "))
-        }
     }
 }

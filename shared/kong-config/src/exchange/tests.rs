@@ -131,3 +131,29 @@ fn a_listing_of_one_scope_is_that_part_of_the_whole_listing() {
         assert_eq!(list(true), expected);
     }
 }
+
+#[test]
+fn a_change_is_made_only_in_an_entity_with_its_plugin_scope_and_values() {
+    let kong = kong();
+    let answer = Question {
+        request: request("ra"),
+        ..Question::default()
+    }
+    .answer(&kong);
+    let change = &answer.comparison.changes[0];
+    for (field, value, is_made) in [
+        ("updated_at", json!(7), true),
+        ("name", json!("q"), false),
+        ("route", json!({"id": "b"}), false),
+        ("config", json!({"x": 2}), false),
+        ("enabled", json!(false), false),
+    ] {
+        let mut entity = change.body.as_ref().unwrap().to_value();
+        entity[field] = value;
+        assert_eq!(
+            change.is_made_in(&entity, kong.schemas.get("p")),
+            is_made,
+            "{field}"
+        );
+    }
+}

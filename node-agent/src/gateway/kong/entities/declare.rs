@@ -178,6 +178,10 @@ impl Configurations for Kong {
         })
     }
 
+    async fn read_entity(&self, id: &str) -> Option<serde_json::Value> {
+        self.patient_api().ok()?.entity(id).await.ok()?
+    }
+
     fn schema_of(&self, release: &Digest) -> Option<Schema> {
         self.schemas().get(release)
     }

@@ -223,7 +223,7 @@ impl Kong {
         let is_unused = !existing_configs.is_empty()
             && existing_configs
                 .iter()
-                .all(|configs| configs.entities.is_empty());
+                .all(|configs| configs.node_api.is_some() && configs.entities.is_empty());
         let result = if is_unused
             && let Some(prepared) = &prepared
             && self.is_self_contained_upgrade(wanted, prepared)

@@ -20,24 +20,36 @@ impl Kong {
         wanted: &WantedPlugins,
         prepared: &KongEnv,
     ) -> bool {
-        let Some(link_dir) = &wanted.link_dir else {
-            return false;
-        };
         // Only the bundled plugins of the running Kong are known to load.
         let is_kong_replaced = self.installed_at() > prepared.modified;
         if is_kong_replaced || self.config.preflight == Preflight::Boot {
             return false;
         }
 
-        let running = self.running_plugins().listed;
-        running.keys().eq(wanted.listed.keys())
-            && wanted.listed.iter().all(|(plugin, release)| {
-                running.get(plugin) == Some(release)
-                    || (release.runtime.is_lua()
-                        && !prepared.dialect.bundles(plugin.as_str())
-                        && is_self_contained(link_dir, plugin))
+        let running = self.running_plugins();
+        let mut changed = wanted
+            .listed
+            .keys()
+            .filter(|plugin| running.listed.get(plugin) != wanted.listed.get(plugin));
+        running.listed.keys().eq(wanted.listed.keys())
+            && changed.all(|plugin| {
+                !prepared.dialect.bundles(plugin.as_str())
+                    && has_self_contained(&running, plugin)
+                    && has_self_contained(wanted, plugin)
             })
     }
+}
+
+fn has_self_contained(plugins: &WantedPlugins, plugin: &PluginName) -> bool {
+    let is_lua = plugins
+        .listed
+        .get(plugin)
+        .is_some_and(|release| release.runtime.is_lua());
+    is_lua
+        && plugins
+            .link_dir
+            .as_ref()
+            .is_some_and(|link_dir| is_self_contained(link_dir, plugin))
 }
 
 fn is_self_contained(link_dir: &Path, plugin: &PluginName) -> bool {

@@ -191,6 +191,8 @@ struct EntityState {
     /// The result of the last reading of the declarative file.
     declared_names_cache: Mutex<Option<declare::CachedNames>>,
     last_edit: Mutex<Option<declare::LastEdit>>,
+    /// The workers have the last posted configuration. A new agent does not know that.
+    is_rebuild_over: AtomicBool,
     /// Findings about a Kong whose configuration was posted to its Admin API.
     posted_cache: memory_only::PostedCache,
     /// The plugins that are named in Kong's own cache of its configuration.

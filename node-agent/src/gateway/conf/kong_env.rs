@@ -291,9 +291,10 @@ impl KongEnv {
     /// Milliseconds from the end of [`Self::poll_ms`] until all workers use the change. It is 0 on
     /// a control plane, which serves no clients, and where the agent itself waits for the workers.
     pub fn rebuild_ms(&self) -> u64 {
-        // Before Kong 3, workers poll for events, so their sleep shows nothing.
-        let is_awaited_by_agent =
-            self.home() == ConfigHome::File && self.dialect.version.major_minor() >= (3, 0);
+        // The sleep of a worker that polls for events shows nothing.
+        let polls_for_events = self.dialect.version.major_minor() < (3, 0)
+            || matches!(self.get("legacy_worker_events"), Some("on" | "true"));
+        let is_awaited_by_agent = self.home() == ConfigHome::File && !polls_for_events;
         if self.role() == KongRole::ControlPlane || is_awaited_by_agent {
             return 0;
         }

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -24,16 +25,14 @@ use kctl_kong_config::schema::Schema;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure};
-use tokio::time::Instant;
 
+use super::file_drift;
 use super::listings::time_to_load;
-use super::{file_drift, rebuild};
 use crate::gateway::Configurations;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
 use crate::gateway::entities::declarative_plugins::{DeclarativePlugins, invalid};
 use crate::gateway::kong::Kong;
-use crate::gateway::process::ProcessTree;
 
 /// The names of the plugins in the declarative file, or why it could not be read.
 type Names = Result<BTreeSet<String>, Failure>;
@@ -222,10 +221,6 @@ impl Configurations for Kong {
 
     /// Returns the entries of `edit` that Kong rejects, by id. If there are any, the file stays as
     /// it was.
-    #[cfg_attr(
-        not(test),
-        expect(clippy::disallowed_methods, reason = "it reads the clock")
-    )]
     async fn declare(
         &self,
         edit: &Edit,
@@ -239,6 +234,8 @@ impl Configurations for Kong {
         )?;
 
         let Some((file, text)) = self.plan_declarative_edit(edit, kong_differs).await? else {
+            // An earlier attempt may have ended between the load and the wait.
+            self.wait_for_rebuild().await;
             return Ok(BTreeMap::new());
         };
         // Write the text to a temporary file. `commit` below puts it in place.
@@ -252,9 +249,11 @@ impl Configurations for Kong {
         let api = self
             .entities_api()?
             .with_extra_time(time_to_load(text.len() as u64));
-        let load_start = Instant::now();
+        self.entity_state
+            .is_rebuild_over
+            .store(false, Ordering::Relaxed);
         let load_result = api.load_declarative(&text).await;
-        let load_time = load_start.elapsed();
+
         let rejections = load_result.map_err(|failure| match failure.code {
             Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
             _ => failure,
@@ -274,9 +273,7 @@ impl Configurations for Kong {
         if let Some(staged) = staged {
             staged.commit()?;
         }
-        if let Some(tree) = ProcessTree::of(self.prefix()) {
-            rebuild::wait_for_workers(&tree, &text, load_time).await;
-        }
+        self.wait_for_rebuild().await;
         Ok(BTreeMap::new())
     }
 }

@@ -4,32 +4,87 @@
 //! takes longer with more routes. No API tells when that is over. But a worker computes without a
 //! pause while it rebuilds, so one that sleeps after it got the event has finished.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::gateway::conf::kong_env::REBUILD_MARGIN_MS;
+use super::listings::time_to_load;
+use crate::gateway::conf::kong_env::{KongEnv, REBUILD_MARGIN_MS};
+use crate::gateway::installation::resolve::{BUILTIN_LUA_PATH, resolve};
+use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::guarded;
 
+/// A worker that has sent many events pauses this long before the next one.
+const EVENT_THROTTLE: Duration = Duration::from_millis(50);
 /// Workers may sleep while the event is on its way. It has three stations: the worker that took
 /// the request, the one that passes events on, and all workers.
 const STATIONS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// `load_time` is how long Kong took to accept `text`. A rebuild takes less, so that limits the
-/// wait for workers which traffic never lets sleep.
-pub(super) async fn wait_for_workers(tree: &ProcessTree, text: &str, load_time: Duration) {
-    let limit = load_time.max(Duration::from_millis(REBUILD_MARGIN_MS));
-    // A worker also sleeps while it waits for a vault.
-    if text.contains("{vault://") {
-        return sleep(limit).await;
+/// Traffic may never let a worker sleep. The wait then ends after this time, plus the slowest load
+/// of the file divided by [`REBUILDS_PER_LOAD`].
+const MIN_LIMIT: Duration = Duration::from_secs(1);
+const REBUILDS_PER_LOAD: u32 = 10;
+
+impl Kong {
+    /// Returns at once if this agent has waited since it last posted a configuration.
+    pub(super) async fn wait_for_rebuild(&self) {
+        let is_over = &self.entity_state.is_rebuild_over;
+        if is_over.load(Ordering::Relaxed) {
+            return;
+        }
+        let earliest_event = sleep(EVENT_THROTTLE);
+        if let Some(tree) = ProcessTree::of(self.prefix())
+            && let Ok(prepared) = self.read_prepared_cached()
+            && let Ok(Some((text, _))) = self.read_declared_text(&prepared)
+        {
+            let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
+            // A worker also sleeps while it waits for a vault, for DNS, or for a plugin's peer.
+            let may_use_network = text.contains("{vault://")
+                || text.contains("targets")
+                || self.may_have_configure_handler(&prepared);
+            earliest_event.await;
+            wait_until_idle(&tree, limit).await;
+            if may_use_network {
+                sleep(Duration::from_millis(REBUILD_MARGIN_MS)).await;
+                wait_until_idle(&tree, limit).await;
+            }
+        }
+        is_over.store(true, Ordering::Relaxed);
     }
+
+    /// Kong calls each plugin's `configure` before it uses the rebuilt plugins.
+    fn may_have_configure_handler(&self, prepared: &KongEnv) -> bool {
+        let lua_path = format!("{};{BUILTIN_LUA_PATH}", prepared.lua_path());
+        let directory = self.working_dir();
+        let mut custom_plugins = prepared.plugins().unwrap_or_default();
+        custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
+        custom_plugins.iter().any(|name| {
+            resolve(
+                &lua_path,
+                &directory,
+                &format!("kong.plugins.{name}.handler"),
+            )
+            .and_then(|handler| guarded::read_to_string(handler).ok())
+            .is_none_or(|source| source.contains("configure"))
+        })
+    }
+}
+
+async fn wait_until_idle(tree: &ProcessTree, limit: Duration) {
     let all_stations = async {
         for _ in 0..STATIONS {
             wait_until_each_has_slept(tree.serving().collect()).await;
         }
     };
-    let _never_slept = timeout(limit, all_stations).await;
+    if timeout(limit, all_stations).await.is_err() {
+        tracing::warn!(
+            ?limit,
+            "a worker is still busy, and may not serve the configurations yet"
+        );
+    }
 }
 
 async fn wait_until_each_has_slept(mut workers: Vec<ProcessId>) {

@@ -66,6 +66,10 @@ impl Kong {
             .ok()
             .and_then(|file| file.conf.get("declarative_config"));
         let file = in_conf.or_else(|| prepared.get("declarative_config").map(str::to_owned))?;
+        // Finding the working directory takes a look at Kong's processes.
+        if file.starts_with('/') {
+            return Some(file.into());
+        }
         Some(self.working_dir().join(file))
     }
 
@@ -270,6 +274,7 @@ impl Configurations for Kong {
         if !rejections.is_empty() {
             return Ok(rejections);
         }
+        self.carry_root_over(edit, &file.text, &text);
         if let Some(staged) = staged {
             staged.commit()?;
         }

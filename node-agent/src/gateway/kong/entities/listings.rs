@@ -8,6 +8,7 @@ use std::fs;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure};
@@ -92,6 +93,20 @@ impl Kong {
             *last.lock() = Some((version, root.clone()));
         }
         Ok(root)
+    }
+
+    /// Keeps the last answer to `GET /` valid after Kong has loaded `edited` in place of `former`,
+    /// unless the edit may have ended the use of a plugin.
+    pub(super) fn carry_root_over(&self, edit: &Edit, former: &str, edited: &str) {
+        if let Some((version, root)) = &mut *self.entity_state.listings.root.lock()
+            && edit.delete.is_empty()
+            && edit.withdraw.is_empty()
+            && version.hash == hash_like_kong(former)
+        {
+            version.hash = hash_like_kong(edited);
+            root.enabled
+                .extend(edit.put.iter().map(|entry| entry.name.clone()));
+        }
     }
 
     /// The plugins that `text` configures, if Kong has loaded this text and named them.

@@ -272,11 +272,31 @@ impl Client {
         method: impl AsyncFn(&mut A, R) -> Result<Response<T>, Status>,
         request: R,
     ) -> Result<T, Fault> {
+        self.poll(&mut None, method, request).await
+    }
+
+    /// As [`Self::unary`], but uses the connection in `kept` for as long as that works.
+    pub async fn poll<A: Api, R: Clone, T>(
+        &self,
+        kept: &mut Option<A>,
+        method: impl AsyncFn(&mut A, R) -> Result<Response<T>, Status>,
+        request: R,
+    ) -> Result<T, Fault> {
+        if let Some(api) = kept
+            && let Ok(response) = method(api, request.clone()).await
+        {
+            return Ok(response.into_inner());
+        }
         let method = &method;
         let request = &request;
-        let call =
-            |connection| async move { method(&mut A::over(connection), request.clone()).await };
-        Ok(self.call(call).await?.into_inner())
+        let call = |connection| async move {
+            let mut api = A::over(connection);
+            let response = method(&mut api, request.clone()).await?;
+            Ok((api, response))
+        };
+        let (api, response) = self.call(call).await?;
+        *kept = Some(api);
+        Ok(response.into_inner())
     }
 
     /// Makes a call to the leader. The call must be safe to repeat: a read, or a write with a

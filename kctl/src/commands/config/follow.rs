@@ -8,15 +8,15 @@
 
 use std::time::Duration;
 
-use kctl_shared::proto::v1::{ConfigRevisionView, ErrorView};
+use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
 use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
 use super::environment::EnvValues;
-use super::history::fetch_history;
 use super::inline_json::inline_json;
 use super::report::DiffOutput;
 use crate::cli::{FlowArgs, ProgressStyle};
+use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::note;
@@ -100,8 +100,16 @@ async fn wait_for_newest_revision(
     let deadline = flow.timeout.map(|timeout| start + timeout);
     let mut last_message = String::new();
     let mut throttle = WaitThrottle::without_bars(flow.timeout);
+    let mut api = None;
     loop {
-        let revisions = fetch_history(ctx, group).await?.revisions;
+        let request = ConfigHistoryRequest {
+            group: group.to_owned(),
+        };
+        let revisions = ctx
+            .client
+            .poll(&mut api, ConfigApi::history, request)
+            .await?
+            .revisions;
         let newest = revisions.last().cloned().unwrap_or_default();
         if newest.applied && !newest.watching {
             return Ok(revisions);

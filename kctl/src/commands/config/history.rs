@@ -20,10 +20,7 @@ pub async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     })
 }
 
-pub async fn fetch_history(
-    ctx: &CommandContext,
-    group: &str,
-) -> Result<ConfigHistoryResponse, Fault> {
+async fn fetch_history(ctx: &CommandContext, group: &str) -> Result<ConfigHistoryResponse, Fault> {
     let request = ConfigHistoryRequest {
         group: group.to_owned(),
     };

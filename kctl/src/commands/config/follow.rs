@@ -24,7 +24,7 @@ use crate::progress::{WaitThrottle, show_warnings};
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Polling delays the result by at most the time so far, divided by this.
+/// Within these limits, the pause is the time so far divided by this.
 const POLL_DIVISOR: u32 = 40;
 
 /// The revision number with which the leader says that nothing had to be changed.

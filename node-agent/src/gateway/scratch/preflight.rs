@@ -141,7 +141,7 @@ impl PreflightRunner<'_> {
         Err(failure)
     }
 
-    /// A quicker test for releases that cannot affect Kong's bundled plugins, which take half of a
+    /// A quicker test for self-contained releases. It skips bundled plugins, which take half of a
     /// start. Returns `None` if [`Self::test_change`] has to decide.
     pub(crate) async fn test_without_bundled_plugins(
         &self,

@@ -2,7 +2,7 @@
 //!
 //! Kong answers `POST /config` first. Then each worker rebuilds its router and its plugins, which
 //! takes longer with more routes. No API tells when that is over. But a worker computes without a
-//! pause while it rebuilds, so one that sleeps after it got the event has finished.
+//! pause while it rebuilds. So if a worker sleeps after the event, its rebuild is over.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::guarded;
 /// A worker that has sent many events pauses this long before the next one.
 const EVENT_THROTTLE: Duration = Duration::from_millis(50);
 /// Workers may sleep while the event is on its way. It has three stations: the worker that took
-/// the request, the one that passes events on, and all workers.
+/// the request, the event broker, and all workers.
 const STATIONS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

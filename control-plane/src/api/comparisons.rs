@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
+use kctl_kong_config::exchange::{Answer, ConfigSet, Json, Question};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
@@ -181,7 +181,7 @@ impl Api {
         question: &Question,
     ) -> Result<Answer, Fault> {
         let candidates = self.find_nodes_to_ask(group, question)?;
-        let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
+        let bytes = Bytes::from(question.to_json().map_err(internal)?);
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut last_error =
             Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
@@ -225,7 +225,7 @@ impl Api {
             is_validated: true,
             ..question.clone()
         };
-        let question = &Bytes::from(serde_json::to_vec(&question).map_err(internal)?);
+        let question = &Bytes::from(question.to_json().map_err(internal)?);
         let mut answers = tokio_stream::iter(nodes)
             .map(|node| async move {
                 (
@@ -352,7 +352,7 @@ impl Api {
 
         let answer = match header.failure {
             Some(failure) => Err(Fault::new(Code::parse(&failure.code), failure.message)),
-            None => Ok(serde_json::from_slice(&bytes).map_err(|e| bad_message(&e.to_string()))?),
+            None => Ok(Answer::from_json(&bytes).map_err(|e| bad_message(&e.to_string()))?),
         };
         if let Some(sender) = self.comparisons.take(header.question, &header.node) {
             let _gone = sender.send(answer);
@@ -374,6 +374,6 @@ impl Api {
             .vault
             .load_and_unseal(&sealing_context(group), &set)
             .await?;
-        serde_json::from_slice(&bytes).map_err(internal)
+        ConfigSet::from_json(&bytes).map_err(internal)
     }
 }

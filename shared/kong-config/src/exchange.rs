@@ -13,6 +13,7 @@
 
 mod answer;
 mod forecast;
+mod json;
 mod listing;
 mod set;
 
@@ -32,6 +33,7 @@ use crate::secret::Secrets;
 
 pub use answer::compare_usable;
 pub use forecast::{Assumptions, DeclaredObject, Forecast, InheritedConfig};
+pub use json::Json;
 pub use set::{ConfigSet, Parents};
 
 /// What a comparison needs from Kong besides its plugin entities.

@@ -5,8 +5,9 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried.
 
+use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Change;
-use kctl_kong_config::{Entry, exchange};
+use kctl_kong_config::exchange::{self, Json};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -149,8 +150,9 @@ impl Api {
         let summary = summarize(&compared.answer.comparison);
 
         // Store the set before proposing the revision, which only refers to it.
-        let bytes =
-            serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+        let bytes = set
+            .to_json()
+            .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
         let level = self.consensus.with_state(|state| state.feature_level);
         let revision = ConfigRevision {
             number: compared.base + 1,

@@ -5,7 +5,7 @@
 //! Kong's without writing them.
 
 use async_trait::async_trait;
-use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
+use kctl_kong_config::exchange::{Answer, ConfigSet, Json, Question};
 use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigTask;
@@ -13,7 +13,6 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent::config_answer_message::Part;
 use kctl_shared::proto::agent::{ConfigAnswerHeader, ConfigAnswerMessage, ConfigWork, EntityChunk};
 use kctl_shared::spec::Failure;
-use serde::de::DeserializeOwned;
 use tonic::Streaming;
 
 use crate::leader;
@@ -58,13 +57,13 @@ impl LeaderClient {
         Ok(stream.map_err(leader::fault)?.into_inner())
     }
 
-    async fn fetch_configs<T: DeserializeOwned>(&self, request: ConfigWork) -> Result<T, Fault> {
+    async fn fetch_configs<T: Json>(&self, request: ConfigWork) -> Result<T, Fault> {
         let mut stream = self.open_config_stream(request).await?;
         let mut bytes = Vec::new();
         while let Some(chunk) = stream.message().await.map_err(leader::fault)? {
             bytes.extend_from_slice(&chunk.data);
         }
-        serde_json::from_slice(&bytes)
+        T::from_json(&bytes)
             .map_err(|e| Fault::new(Code::BAD_MESSAGE, format!("configurations: {e}")))
     }
 }
@@ -102,7 +101,8 @@ impl Exchange for LeaderClient {
     ) -> Result<(), Failure> {
         let failure = answer.as_ref().err().map(Into::into);
         let bytes = match answer {
-            Ok(answer) => serde_json::to_vec(&answer)
+            Ok(answer) => answer
+                .to_json()
                 .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?,
             Err(_) => Vec::new(),
         };

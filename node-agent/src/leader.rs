@@ -33,6 +33,14 @@ impl CurrentMember {
             channel: None,
         }
     }
+
+    /// Uses the session's connection if there is one, which saves a TLS handshake.
+    pub(crate) async fn connect(&self, dialer: &Dialer) -> Result<Channel, Fault> {
+        match &self.channel {
+            Some(channel) => Ok(channel.clone()),
+            None => dialer.connect(&self.grpc, TIMEOUTS).await,
+        }
+    }
 }
 
 /// Calls the member of the present session.
@@ -45,8 +53,8 @@ pub struct LeaderClient {
 
 impl LeaderClient {
     pub(crate) async fn client(&self) -> Result<AgentServiceClient<Channel>, Fault> {
-        let url = self.current.borrow().grpc.clone();
-        connect(&self.dialer, &url).await
+        let member = self.current.borrow().clone();
+        member.connect(&self.dialer).await.map(build_client)
     }
 }
 
@@ -54,10 +62,11 @@ pub(crate) async fn connect(
     dialer: &Dialer,
     url: &str,
 ) -> Result<AgentServiceClient<Channel>, Fault> {
-    Ok(
-        AgentServiceClient::new(dialer.connect(url, TIMEOUTS).await?)
-            .max_decoding_message_size(MAX_MESSAGE),
-    )
+    dialer.connect(url, TIMEOUTS).await.map(build_client)
+}
+
+fn build_client(channel: Channel) -> AgentServiceClient<Channel> {
+    AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
 }
 
 /// The error of a call, without the leader that it may point to.

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use crate::agent::ArtifactSource;
 use crate::leader;
-use crate::leader::{CurrentMember, TIMEOUTS};
+use crate::leader::CurrentMember;
 
 /// How long a download may stall. It is long because the member may serve thousands of agents at
 /// once.
@@ -33,21 +33,17 @@ pub struct Downloads {
 #[async_trait]
 impl ArtifactSource for Downloads {
     async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault> {
-        let CurrentMember { grpc: url, channel } = self.current.borrow().clone();
-        let channel = match channel {
-            Some(channel) => channel,
-            None => self.dialer.connect(&url, TIMEOUTS).await?,
-        };
-
-        let mut member = ArtifactServiceClient::new(channel);
+        let current = self.current.borrow().clone();
+        let url = &current.grpc;
+        let mut member = ArtifactServiceClient::new(current.connect(&self.dialer).await?);
         let request = DownloadRequest {
             digest: digest.to_string(),
         };
-        let mut chunks = with_stall_timeout(&url, member.download(request))
+        let mut chunks = with_stall_timeout(url, member.download(request))
             .await?
             .into_inner();
         let mut spool = Spool::new(temporary, MAX_ARTIFACT);
-        while let Some(chunk) = with_stall_timeout(&url, chunks.message()).await? {
+        while let Some(chunk) = with_stall_timeout(url, chunks.message()).await? {
             spool.push(&chunk.data).await?;
         }
         spool.finish().await

@@ -14,6 +14,7 @@ use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{self, ClusterView, StatusRequest, StatusView};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -106,6 +107,8 @@ pub struct Client {
     pub context: Context,
     caller: CallerHeaders,
     dialer: Dialer,
+    /// The connection of the last call that succeeded. The next call tries it first.
+    last_connection: Arc<Mutex<Option<Connection>>>,
     /// The control plane runs inside this process, for `--local`.
     pub is_local: bool,
 }
@@ -127,6 +130,7 @@ impl Client {
             caller,
             context,
             dialer,
+            last_connection: Arc::default(),
             is_local: false,
         })
     }
@@ -149,6 +153,7 @@ impl Client {
             caller: CallerHeaders::new(None)?,
             context,
             dialer,
+            last_connection: Arc::default(),
             is_local: false,
         })
     }
@@ -167,6 +172,7 @@ impl Client {
             caller: CallerHeaders::new(None)?,
             context,
             dialer: dialer(network, insecure),
+            last_connection: Arc::default(),
             is_local: true,
         })
     }
@@ -272,31 +278,11 @@ impl Client {
         method: impl AsyncFn(&mut A, R) -> Result<Response<T>, Status>,
         request: R,
     ) -> Result<T, Fault> {
-        self.poll(&mut None, method, request).await
-    }
-
-    /// As [`Self::unary`], but uses the connection in `kept` for as long as that works.
-    pub async fn poll<A: Api, R: Clone, T>(
-        &self,
-        kept: &mut Option<A>,
-        method: impl AsyncFn(&mut A, R) -> Result<Response<T>, Status>,
-        request: R,
-    ) -> Result<T, Fault> {
-        if let Some(api) = kept
-            && let Ok(response) = method(api, request.clone()).await
-        {
-            return Ok(response.into_inner());
-        }
         let method = &method;
         let request = &request;
-        let call = |connection| async move {
-            let mut api = A::over(connection);
-            let response = method(&mut api, request.clone()).await?;
-            Ok((api, response))
-        };
-        let (api, response) = self.call(call).await?;
-        *kept = Some(api);
-        Ok(response.into_inner())
+        let call =
+            |connection| async move { method(&mut A::over(connection), request.clone()).await };
+        Ok(self.call(call).await?.into_inner())
     }
 
     /// Makes a call to the leader. The call must be safe to repeat: a read, or a write with a
@@ -308,6 +294,18 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
+        let last_connection = self.last_connection.lock().await.clone();
+        if let Some(connection) = last_connection {
+            let fault = match send(connection).await {
+                Ok(response) => return Ok(response),
+                Err(status) => Fault::from_status(&status).0,
+            };
+            if !is_temporary(&fault) && !is_rejection(&fault) {
+                return Err(fault);
+            }
+            *self.last_connection.lock().await = None;
+        }
+
         let mut search = LeaderSearch {
             client: self,
             deadline: Instant::now() + LEADER_SEARCH_TIMEOUT,
@@ -318,8 +316,12 @@ impl Client {
             last_member_fault: None,
         };
         loop {
-            match send(search.connect().await?).await {
-                Ok(response) => return Ok(response),
+            let connection = search.connect().await?;
+            match send(connection.clone()).await {
+                Ok(response) => {
+                    *self.last_connection.lock().await = Some(connection);
+                    return Ok(response);
+                }
                 Err(status) => search.handle_error(&status).await?,
             }
         }
@@ -381,19 +383,14 @@ impl LeaderSearch<'_> {
     /// Pauses before the next try; returns the fault if a retry is pointless or time is up.
     async fn pause_or_give_up(&mut self, fault: Fault) -> Result<(), Fault> {
         let endpoints = &self.client.context.endpoints;
-        let is_temporary = matches!(
-            fault.code,
-            Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE | Code::SHUTTING_DOWN
-        );
         let is_unreachable = fault.code == Code::UNREACHABLE;
 
         // One member may have a wrong clock or lag behind, so each gets a try with the credentials.
-        let is_rejection =
-            fault.code.is_about(Topic::Certificate) || fault.code == Code::TOKEN_UNKNOWN;
-        if is_rejection {
+        if is_rejection(&fault) {
             self.rejections += 1;
         }
-        let can_retry = is_temporary || (is_rejection && self.rejections < endpoints.len());
+        let can_retry =
+            is_temporary(&fault) || (is_rejection(&fault) && self.rejections < endpoints.len());
         let is_only_endpoint_down = is_unreachable
             && *endpoints == [self.url.as_str()]
             && self.endpoint_tries > RETRIES_OF_ONLY_ENDPOINT;
@@ -410,4 +407,16 @@ impl LeaderSearch<'_> {
         }
         Ok(())
     }
+}
+
+fn is_temporary(fault: &Fault) -> bool {
+    matches!(
+        fault.code,
+        Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE | Code::SHUTTING_DOWN
+    )
+}
+
+/// Whether the call failed because of credentials.
+fn is_rejection(fault: &Fault) -> bool {
+    fault.code.is_about(Topic::Certificate) || fault.code == Code::TOKEN_UNKNOWN
 }

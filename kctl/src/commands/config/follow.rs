@@ -100,14 +100,14 @@ async fn wait_for_newest_revision(
     let deadline = flow.timeout.map(|timeout| start + timeout);
     let mut last_message = String::new();
     let mut throttle = WaitThrottle::without_bars(flow.timeout);
-    let mut api = None;
+
     loop {
         let request = ConfigHistoryRequest {
             group: group.to_owned(),
         };
         let revisions = ctx
             .client
-            .poll(&mut api, ConfigApi::history, request)
+            .unary(ConfigApi::history, request)
             .await?
             .revisions;
         let newest = revisions.last().cloned().unwrap_or_default();

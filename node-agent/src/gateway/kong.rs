@@ -49,7 +49,7 @@ use super::conf::targets::KnownTargets;
 use super::entities::config_cache::ConfigCache;
 use super::identity::{Identity, IdentityCache};
 use super::installation::cli::Cli;
-use super::installation::locate;
+use super::installation::{self, locate};
 use super::process::{self, ProcessTree, supervised, working_directory};
 use super::scratch::preflight;
 use super::{Preflight, scratch};
@@ -127,6 +127,8 @@ pub struct Kong {
     working_dir_cache: working_directory::WorkingDirCache,
     /// The `KONG_*` variables that Kong's commands need to render the running settings.
     environment_cache: EnvironmentCache,
+    /// Kong's settings, with the stamp of the file that they were read from.
+    prepared_cache: Mutex<Option<(u64, Arc<KongEnv>)>>,
     /// The cached result of `kong version`.
     version_answer: Mutex<Option<dialect::VersionAnswer>>,
     /// Where the links to kong.conf and to the declarative file lead.
@@ -226,6 +228,7 @@ impl Kong {
             managed_path,
             environment_cache: EnvironmentCache::default(),
             state_file,
+            prepared_cache: Mutex::default(),
             version_answer: Mutex::default(),
             entity_state: EntityState::default(),
             working_dir_cache: working_directory::WorkingDirCache::default(),
@@ -317,6 +320,30 @@ impl Kong {
             }
             _ => Err(failure),
         })
+    }
+
+    /// As [`Self::read_prepared`], for what runs many times a second: parses the file only after it
+    /// changed.
+    fn read_prepared_cached(&self) -> Result<Arc<KongEnv>, Failure> {
+        let dialect = self.dialect();
+        let file = dialect
+            .prepared_file
+            .map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
+        let stamp = installation::stamp([file]);
+
+        let mut cache = self.prepared_cache.lock();
+        if let Some((cached_stamp, prepared)) = cache.as_ref()
+            && *cached_stamp == stamp
+            && prepared.dialect == dialect
+        {
+            return Ok(prepared.clone());
+        }
+
+        // Clear the outdated entry first, in case the file cannot be read.
+        *cache = None;
+        let prepared = Arc::new(self.read_prepared()?);
+        *cache = Some((stamp, prepared.clone()));
+        Ok(prepared)
     }
 
     /// Kong's command line, with the user and the limits that this prefix needs.

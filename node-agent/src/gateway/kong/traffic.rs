@@ -31,8 +31,6 @@ mod sources;
 mod upstreams;
 mod witness;
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kctl_shared::probe::Probe;
 use kctl_shared::routes::{RouteKey, RouteWatches};
@@ -46,7 +44,6 @@ use self::sampler::{WorkerSet, list_modules};
 use super::Kong;
 use crate::gateway::admin_api::listen::{Listener, Server};
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::installation;
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::{Pace, RouteSets, Traffic, TrafficSample};
 
@@ -141,30 +138,6 @@ impl Traffic for Kong {
 }
 
 impl Kong {
-    /// As [`Self::read_prepared`], for what runs many times a second: parses the file only after it
-    /// changed.
-    pub(super) fn read_prepared_cached(&self) -> Result<Arc<KongEnv>, Failure> {
-        let dialect = self.dialect();
-        let file = dialect
-            .prepared_file
-            .map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
-        let stamp = installation::stamp([file]);
-
-        let cache = &mut self.sampler.lock().prepared;
-        if let Some((cached_stamp, prepared)) = cache.as_ref()
-            && *cached_stamp == stamp
-            && prepared.dialect == dialect
-        {
-            return Ok(prepared.clone());
-        }
-
-        // Clear the outdated entry first, in case the file cannot be read.
-        *cache = None;
-        let prepared = Arc::new(self.read_prepared()?);
-        *cache = Some((stamp, prepared.clone()));
-        Ok(prepared)
-    }
-
     /// Sets the sampler up again if the serving workers have changed.
     fn follow_workers(&self, sampler: &mut Sampler, prepared: &KongEnv, tree: &ProcessTree) {
         let current = WorkerSet {

@@ -8,7 +8,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
 use kctl_log_format::{Fields, split_request_line};
 use kctl_shared::name::PluginName;
@@ -41,8 +40,7 @@ const MAX_PLUGIN_LINES: usize = 32;
 pub(crate) struct Sampler {
     /// When a serving worker last crashed.
     pub crashed_at: Option<Instant>,
-    /// Kong's settings, with the stamp of the file that they were read from.
-    pub(super) prepared: Option<(u64, Arc<KongEnv>)>,
+
     /// The processes for which the sources below were set up; `None` before the first sample.
     pub(super) worker_set: Option<WorkerSet>,
     pub(super) error_logs: Vec<LogFile>,

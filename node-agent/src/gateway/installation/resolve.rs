@@ -56,6 +56,16 @@ pub fn resolve(lua_path: &str, directory: &Path, module: &str) -> Option<PathBuf
         .find(|path| path.is_file())
 }
 
+/// The handler that Kong loads for `plugin` with this `lua_package_path`.
+pub fn find_handler(lua_package_path: &str, directory: &Path, plugin: &str) -> Option<PathBuf> {
+    let lua_path = format!("{lua_package_path};{BUILTIN_LUA_PATH}");
+    resolve(
+        &lua_path,
+        directory,
+        &format!("kong.plugins.{plugin}.handler"),
+    )
+}
+
 /// A Lua path with its relative entries made absolute from `directory`.
 pub fn absolute(lua_path: &str, directory: &Path) -> String {
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());

@@ -313,15 +313,7 @@ fn find_lua_plugins(
     directory: &Path,
     dialect: &Dialect,
 ) -> Vec<String> {
-    let lua_path = format!("{lua_path};{}", resolve::BUILTIN_LUA_PATH);
-    let has_handler = |name: &str| {
-        resolve::resolve(
-            &lua_path,
-            directory,
-            &format!("kong.plugins.{name}.handler"),
-        )
-        .is_some()
-    };
+    let has_handler = |name: &str| resolve::find_handler(lua_path, directory, name).is_some();
     plugins
         .iter()
         .filter(|name| *name == "bundled" || dialect.bundles(name) || has_handler(name))

@@ -133,21 +133,25 @@ impl Kong {
         Ok(edited)
     }
 
-    /// Returns the file and its edited text, after checking that loading this text changes only the
-    /// entries in `edit`. Returns `None` if there is nothing to load.
+    fn open_declarative_file(&self) -> Result<DeclarativeFile, Failure> {
+        DeclarativeFile::open(
+            self.require_declarative_file()?,
+            &self.identity().rights,
+            &self.targets,
+        )
+    }
+
+    /// Returns the edited text of `file`, after checking that loading it changes only the entries
+    /// in `edit`. Returns `None` if there is nothing to load.
     ///
     /// `kong_differs` says that Kong runs other values than `edit` has. Then even an unchanged text
     /// must be loaded.
     async fn plan_declarative_edit(
         &self,
+        file: &DeclarativeFile,
         edit: &Edit,
         kong_differs: bool,
-    ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
-        let file = DeclarativeFile::open(
-            self.require_declarative_file()?,
-            &self.identity().rights,
-            &self.targets,
-        )?;
+    ) -> Result<Option<String>, Failure> {
         let edited = self.apply_edit(edit, &file.text);
         if edited.as_ref() == Ok(&file.text) && !kong_differs {
             return Ok(None);
@@ -165,7 +169,7 @@ impl Kong {
         )
         .await?;
         let text = edited.map_err(|reason| invalid(file.place(), reason))?;
-        Ok(Some((file, text)))
+        Ok(Some(text))
     }
 }
 
@@ -218,7 +222,7 @@ impl Configurations for Kong {
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
         // Check even an edit that leaves the file unchanged.
         let kong_differs = true;
-        self.plan_declarative_edit(edit, kong_differs)
+        self.plan_declarative_edit(&self.open_declarative_file()?, edit, kong_differs)
             .await
             .map(drop)
     }
@@ -237,9 +241,13 @@ impl Configurations for Kong {
             &edit.delete,
         )?;
 
-        let Some((file, text)) = self.plan_declarative_edit(edit, kong_differs).await? else {
+        let file = self.open_declarative_file()?;
+        let Some(text) = self
+            .plan_declarative_edit(&file, edit, kong_differs)
+            .await?
+        else {
             // An earlier attempt may have ended between the load and the wait.
-            self.wait_for_rebuild().await;
+            self.wait_for_rebuild(&file.text).await;
             return Ok(BTreeMap::new());
         };
         // Write the text to a temporary file. `commit` below puts it in place.
@@ -278,7 +286,7 @@ impl Configurations for Kong {
         if let Some(staged) = staged {
             staged.commit()?;
         }
-        self.wait_for_rebuild().await;
+        self.wait_for_rebuild(&text).await;
         Ok(BTreeMap::new())
     }
 }

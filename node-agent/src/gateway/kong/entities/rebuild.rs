@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::listings::time_to_load;
-use crate::gateway::conf::kong_env::{KongEnv, REBUILD_MARGIN_MS};
-use crate::gateway::installation::resolve::{BUILTIN_LUA_PATH, resolve};
+use crate::gateway::conf::kong_env::REBUILD_MARGIN_MS;
+use crate::gateway::installation::resolve::find_handler;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::guarded;
@@ -30,21 +30,18 @@ const REBUILDS_PER_LOAD: u32 = 10;
 
 impl Kong {
     /// Returns at once if this agent has waited since it last posted a configuration.
-    pub(super) async fn wait_for_rebuild(&self) {
+    pub(super) async fn wait_for_rebuild(&self, text: &str) {
         let is_over = &self.entity_state.is_rebuild_over;
         if is_over.load(Ordering::Relaxed) {
             return;
         }
         let earliest_event = sleep(EVENT_THROTTLE);
-        if let Some(tree) = ProcessTree::of(self.prefix())
-            && let Ok(prepared) = self.read_prepared_cached()
-            && let Ok(Some((text, _))) = self.read_declared_text(&prepared)
-        {
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
             let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
             // A worker also sleeps while it waits for a vault, for DNS, or for a plugin's peer.
             let may_use_network = text.contains("{vault://")
                 || text.contains("targets")
-                || self.may_have_configure_handler(&prepared);
+                || self.may_have_configure_handler();
             earliest_event.await;
             wait_until_idle(&tree, limit).await;
             if may_use_network {
@@ -56,19 +53,18 @@ impl Kong {
     }
 
     /// Kong calls each plugin's `configure` before it uses the rebuilt plugins.
-    fn may_have_configure_handler(&self, prepared: &KongEnv) -> bool {
-        let lua_path = format!("{};{BUILTIN_LUA_PATH}", prepared.lua_path());
+    fn may_have_configure_handler(&self) -> bool {
+        let Ok(prepared) = self.read_prepared_cached() else {
+            return true;
+        };
+        let lua_path = prepared.lua_path();
         let directory = self.working_dir();
         let mut custom_plugins = prepared.plugins().unwrap_or_default();
         custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
         custom_plugins.iter().any(|name| {
-            resolve(
-                &lua_path,
-                &directory,
-                &format!("kong.plugins.{name}.handler"),
-            )
-            .and_then(|handler| guarded::read_to_string(handler).ok())
-            .is_none_or(|source| source.contains("configure"))
+            find_handler(lua_path, &directory, name)
+                .and_then(|handler| guarded::read_to_string(handler).ok())
+                .is_none_or(|source| source.contains("configure"))
         })
     }
 }

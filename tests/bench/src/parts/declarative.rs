@@ -21,6 +21,8 @@ use crate::harness::{self, RealKong};
 const GROWTH_TARGET: Target = Target::AtMost(12.0);
 /// The time of `config set`, as a multiple of Kong's own load.
 const SET_TARGET: Target = Target::AtMost(2.0);
+/// A round that creates all configurations can take a minute.
+const MAX_SLOW_ROUNDS: usize = 3;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 struct Measurement {
@@ -71,15 +73,20 @@ fn measure(real_kong: Option<RealKong<'_>>, routes: usize, rounds: usize) -> Mea
     std::fs::write(&deck_file, build_deck_file(routes).to_string()).unwrap();
     let deck_file = deck_file.to_str().unwrap();
 
-    let mut costs = vec![
-        ("Install", time_install("1.0.0"), "s"),
-        ("`diff`, all new", time(&["diff", "-f", deck_file]), "s"),
-        (
-            "`apply`, all new",
-            time(&["apply", "-f", deck_file, "-y"]),
-            "s",
-        ),
-    ];
+    let mut costs = vec![("Install", time_install("1.0.0"), "s")];
+
+    let mut first_diffs = Vec::new();
+    let mut first_applies = Vec::new();
+    for round in 0..rounds.min(MAX_SLOW_ROUNDS) {
+        if round > 0 {
+            cluster.kctl(&["config", "undo", "-y"]).ok();
+        }
+        first_diffs.push(time(&["diff", "-f", deck_file]));
+        first_applies.push(time(&["apply", "-f", deck_file, "-y"]));
+    }
+    costs.push(("`diff`, all new", median(&first_diffs), "s"));
+    costs.push(("`apply`, all new", median(&first_applies), "s"));
+
     let diffs: Vec<f64> = (0..rounds)
         .map(|_| time(&["diff", "-f", deck_file, "--exit-code"]))
         .collect();

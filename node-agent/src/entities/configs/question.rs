@@ -119,23 +119,30 @@ impl Questions {
             kong.digest
         };
 
-        // Run Kong's own checks only if the comparison found no problem.
-        if checks_declarative_file
-            && answer.comparison.problems.is_empty()
-            && !answer.comparison.changes.is_empty()
-        {
-            // Check that the declarative file could take the changes.
+        if !answer.comparison.problems.is_empty() || answer.comparison.changes.is_empty() {
+            return Ok(answer);
+        }
+
+        let file_check = async {
+            if !checks_declarative_file {
+                return Ok(());
+            }
             let plugins_to_remove = BTreeSet::new();
             let edit = answer.set.build_edit(&kong, &plugins_to_remove, |id| {
                 !answer.unusable.contains(id)
             });
-            self.gateway.check_can_declare(&edit).await?;
-        }
-        if needs_validation && answer.comparison.problems.is_empty() {
-            answer.comparison.problems = self
-                .validate_changes(&answer.comparison, &kong.schemas, &unchecked_entries)
-                .await?;
-        }
+            self.gateway.check_can_declare(&edit).await
+        };
+        let validation = async {
+            if !needs_validation {
+                return Ok(Vec::new());
+            }
+            self.validate_changes(&answer.comparison, &kong.schemas, &unchecked_entries)
+                .await
+        };
+        // Both only read, so the failure of one may cancel the other.
+        let ((), problems) = tokio::try_join!(file_check, validation)?;
+        answer.comparison.problems = problems;
         Ok(answer)
     }
 

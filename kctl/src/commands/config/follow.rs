@@ -22,10 +22,10 @@ use crate::fail::{CliError, Outcome};
 use crate::output::note;
 use crate::progress::{WaitThrottle, show_warnings};
 
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Within these limits, the pause is the time so far divided by this.
-const POLL_DIVISOR: u32 = 40;
+const POLL_DIVISOR: u32 = 60;
 
 /// The revision number with which the leader says that nothing had to be changed.
 const NO_NEW_REVISION: u32 = 0;

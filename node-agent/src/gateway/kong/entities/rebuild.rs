@@ -21,7 +21,7 @@ const EVENT_THROTTLE: Duration = Duration::from_millis(50);
 /// Workers may sleep while the event is on its way. It has three stations: the worker that took
 /// the request, the event broker, and all workers.
 const STATIONS: usize = 3;
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Traffic may never let a worker sleep. The wait then ends after this time, plus the slowest load
 /// of the file divided by [`REBUILDS_PER_LOAD`].

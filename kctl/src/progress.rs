@@ -280,7 +280,13 @@ fn describe_wait(wait: &WaitingOn) -> String {
     } else {
         format!("{node} ")
     };
-    format!("waiting on {subject}{reason} {message}")
+    // An open websocket makes this wait endless, although nothing is broken.
+    let advice = if *reason == Code::OLD_WORKERS {
+        "; websockets and long requests keep workers alive: kctl explain OLD_WORKERS"
+    } else {
+        ""
+    };
+    format!("waiting on {subject}{reason} {message}{advice}")
 }
 
 /// What clients get from the former release and from the new one: a table of the nodes, and one of

@@ -170,6 +170,14 @@ mod tests {
     }
 
     #[test]
+    fn a_long_wait_for_old_workers_names_its_cause() {
+        let mut lines = Lines::new(Some(Duration::ZERO));
+        let view = enable_operation("draining", &[(Code::OLD_WORKERS, "a")]);
+
+        assert!(lines.take_new_lines(&view)[0].contains("websockets"));
+    }
+
+    #[test]
     fn a_long_ordinary_wait_is_printed_once() {
         // With a timeout of zero, every wait counts as long.
         let mut lines = Lines::new(Some(Duration::ZERO));

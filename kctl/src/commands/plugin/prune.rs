@@ -1,5 +1,7 @@
 //! `kctl plugin prune`: deletes releases from the control plane.
 
+use std::collections::BTreeSet;
+
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
@@ -8,7 +10,7 @@ use kctl_shared::size::format_size;
 
 use super::catalogue::split_reference;
 use crate::cli::PruneArgs;
-use crate::client::PluginApi;
+use crate::client::{Client, PluginApi};
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
@@ -27,20 +29,24 @@ pub async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
         .require_level(Level::FIVE, "pruning releases")
         .await?;
 
-    let dry_run = args.change.dry_run;
     let request = PruneRequest {
         name: name.to_owned(),
         version: version.unwrap_or_default().to_owned(),
         keep: args.keep,
         give_up_undo: args.give_up_undo,
         reason: args.change.reason.text,
-        dry_run,
+        dry_run: true,
         only_digests: Vec::new(),
     };
-    let response = if args.yes || dry_run {
-        ctx.client.unary(PluginApi::prune, request).await?
+    let preview = ctx.client.unary(PluginApi::prune, request.clone()).await?;
+    let dry_run = args.change.dry_run;
+    let response = if dry_run || preview.pruned.is_empty() {
+        preview
     } else {
-        confirm_and_prune(ctx, request).await?
+        if !args.yes {
+            confirm(&ctx.printer, &preview)?;
+        }
+        delete(&ctx.client, request, preview).await?
     };
     let names: Vec<String> = response.pruned.iter().map(name_of).collect();
     ctx.printer.print_value(&response, &names.join("\n"), || {
@@ -48,34 +54,58 @@ pub async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     })
 }
 
-async fn confirm_and_prune(
-    ctx: &CommandContext,
-    mut request: PruneRequest,
-) -> Outcome<PruneResponse> {
-    let dry_run = true;
-    let preview = ctx
-        .client
-        .unary(
-            PluginApi::prune,
-            PruneRequest {
-                dry_run,
-                ..request.clone()
-            },
-        )
-        .await?;
-    if preview.pruned.is_empty() {
-        return Ok(preview);
-    }
+fn confirm(printer: &Printer, preview: &PruneResponse) -> Outcome {
     confirmation::ensure_terminal("deleting releases")?;
-    eprint!("{}", render(&ctx.printer, &preview, dry_run));
-    confirmation::require_typed_word("yes", "yes")?;
+    let dry_run = true;
+    eprint!("{}", render(printer, preview, dry_run));
+    confirmation::require_typed_word("yes", "yes")
+}
 
+/// Deletes no other releases than those of `preview`.
+async fn delete(
+    client: &Client,
+    mut request: PruneRequest,
+    preview: PruneResponse,
+) -> Outcome<PruneResponse> {
+    request.dry_run = false;
     request.only_digests = preview
         .pruned
+        .iter()
+        .map(|release| release.digest.clone())
+        .collect();
+    let mut response = match client.unary(PluginApi::prune, request).await {
+        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => PruneResponse::default(),
+        outcome => outcome?,
+    };
+    response.needed.extend(preview.needed);
+
+    // If the leader fails after the deletion, the retry of the call finds nothing to delete.
+    if response.pruned.len() < preview.pruned.len() {
+        let gone = select_gone(client, preview.pruned).await?;
+        if gone.len() > response.pruned.len() {
+            let members = client.cluster().await?.members;
+            response.pending_members = members.iter().map(|member| member.id).collect();
+            response.pruned = gone;
+        }
+    }
+    Ok(response)
+}
+
+async fn select_gone(client: &Client, mut releases: Vec<ReleaseView>) -> Outcome<Vec<ReleaseView>> {
+    let listing = PruneRequest {
+        keep: Some(0),
+        dry_run: true,
+        ..PruneRequest::default()
+    };
+    let PruneResponse { pruned, needed, .. } = client.unary(PluginApi::prune, listing).await?;
+    let stored: BTreeSet<String> = needed
         .into_iter()
+        .filter_map(|needed| needed.release)
+        .chain(pruned)
         .map(|release| release.digest)
         .collect();
-    Ok(ctx.client.unary(PluginApi::prune, request).await?)
+    releases.retain(|release| !stored.contains(&release.digest));
+    Ok(releases)
 }
 
 fn name_of(release: &ReleaseView) -> String {
@@ -131,7 +161,7 @@ fn summarize(response: &PruneResponse, dry_run: bool) -> String {
         );
     }
     format!(
-        "▲ pruned {releases}, {size}. The files leave {} {} later: once it answers, \
+        "▲ pruned {releases}, {size}. The files leave {} {} later: once each answers, \
          and no upload or backup uses them. Earlier backups keep them.\n",
         plural::noun(pending.len(), "member"),
         pending.join(", ")

@@ -1,8 +1,9 @@
 //! Deleting releases, lost files and full disks (docs/plugins.md, docs/monitoring.md).
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, prepend};
@@ -96,6 +97,43 @@ fn a_pruned_release_leaves_backups_and_a_member_that_was_down() {
     assert_contains(&run(&cluster, "plugin history geo").ok(), "1.0.0 (pruned)");
     assert_contains(&run(&cluster, "audit").ok(), "release.prune");
     run(&cluster, "plugin undo geo --all-nodes -y").ok();
+}
+
+#[test]
+fn a_prune_that_finds_its_release_deleted_reports_the_deletion() {
+    let cluster = start_with_three_releases(1);
+    let kctl = cluster.command(&[]);
+    let transcript = cluster.temp().join("transcript");
+    let read_transcript = || fs::read_to_string(&transcript).unwrap_or_default();
+    // `script` gives the command a terminal, so that it pauses for a confirmation.
+    let mut prune = Command::new("script")
+        .args([
+            "--flush",
+            "--return",
+            "--command",
+            "\"$PROGRAM\" plugin prune geo@1.0.0",
+        ])
+        .arg(&transcript)
+        .env("PROGRAM", kctl.get_program())
+        .envs(
+            kctl.get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        )
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    until("the question", || {
+        read_transcript().contains("Type yes").then_some(())
+    });
+
+    // This has the effect of a first try whose answer was lost.
+    run(&cluster, "plugin prune geo@1.0.0 -y").ok();
+    let mut keyboard = prune.stdin.take().unwrap();
+    keyboard.write_all(b"yes\n").unwrap();
+
+    assert!(prune.wait().unwrap().success(), "{}", read_transcript());
+    assert_contains(&read_transcript(), "pruned 1 release");
 }
 
 #[test]

@@ -141,8 +141,9 @@ impl PreflightRunner<'_> {
         Err(failure)
     }
 
-    /// A quicker test for self-contained releases. It skips bundled plugins, which take half of a
-    /// start. Returns `None` if [`Self::test_change`] has to decide.
+    /// A quicker test for self-contained releases. It skips bundled plugins and the system's
+    /// authorities, which take most of a start. Returns `None` if [`Self::test_change`] has to
+    /// decide.
     pub(crate) async fn test_without_bundled_plugins(
         &self,
         conf: &[u8],
@@ -158,7 +159,8 @@ impl PreflightRunner<'_> {
         let kept = wanted.listed.keys().map(ToString::to_string).collect();
         let settings = Settings::new(self, conf)
             .ok()?
-            .with_fewer_bundled_plugins(kept)?;
+            .with_fewer_bundled_plugins(kept)?
+            .without_system_authorities();
         match self.run_checks(&settings).await {
             Err(failure) if failure.code != Code::KONG_HANGS => None,
             result => Some(result),

@@ -44,6 +44,8 @@ const SWITCHED_OFF: [&str; 12] = [
     "vitals",
 ];
 
+const AUTHORITIES_KEY: &str = "lua_ssl_trusted_certificate";
+
 /// Settings that keep a started scratch Kong small, and its errors in one file.
 const PROCESS_SETTINGS: [(&str, &str); 9] = [
     ("nginx_worker_processes", "1"),
@@ -76,6 +78,8 @@ pub(super) struct Settings {
     lua_plugins: Option<Vec<String>>,
     /// The names in the setting `plugins`.
     plugins: Vec<String>,
+    /// The node names no certificate authorities of its own for Lua.
+    has_default_authorities: bool,
     /// The setting `lua_package_path`.
     lua_path: String,
 }
@@ -150,6 +154,7 @@ impl Settings {
             uses_agents_environment: uses_agents_environment(&runner.cli.identity),
             lua_plugins,
             plugins,
+            has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
             lua_path: setting("lua_package_path").to_owned(),
         })
     }
@@ -204,6 +209,15 @@ impl Settings {
         self.plugins = Vec::from_iter(plugins);
         self.inherited.set("plugins", self.plugins.join(","));
         Some(self)
+    }
+
+    /// Trusts none of the system's certificate authorities. Each nginx that a command of Kong
+    /// starts would parse them all.
+    pub fn without_system_authorities(mut self) -> Self {
+        if self.has_default_authorities {
+            self.inherited.set(AUTHORITIES_KEY, "");
+        }
+        self
     }
 
     /// What every started scratch Kong has.

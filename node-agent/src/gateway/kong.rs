@@ -141,6 +141,7 @@ pub struct Kong {
     managed_path: ManagedLuaPath,
     /// Wakes a change that waits for its proof, so that it rolls back.
     proof_given_up: Notify,
+    passed_nginx_test: Mutex<Option<changes::nginx_test::PassedTest>>,
     /// Reloads and restarts since the agent started.
     reloads: AtomicU64,
     /// What earlier attempts to migrate found out about the database.
@@ -243,6 +244,7 @@ impl Kong {
             server_outages: servers::OutageCache::default(),
             server_groups: Mutex::default(),
             upgrade: Mutex::default(),
+            passed_nginx_test: Mutex::default(),
             reloads: AtomicU64::new(0),
             change_lock: tokio::sync::Mutex::default(),
         }

@@ -24,6 +24,7 @@ mod enact;
 mod fast_prepare;
 pub(super) mod migrate;
 mod next_start;
+pub(super) mod nginx_test;
 pub(super) mod preconditions;
 pub(super) mod prove;
 mod rehearse;

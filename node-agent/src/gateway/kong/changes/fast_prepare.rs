@@ -68,8 +68,7 @@ impl Kong {
             return None;
         }
 
-        let cli = self.cli(Some(tree)).ok()?;
-        cli.nginx_accepts(tree, self.prefix(), self.limits.command)
+        self.nginx_accepts(prepared, tree)
             .await
             .then_some(PathReplacement { from, to })
     }

@@ -16,6 +16,7 @@
 
 use std::path::Path;
 
+use futures_util::future::join;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -227,7 +228,11 @@ impl Kong {
         let result = if is_unused
             && let Some(prepared) = &prepared
             && self.is_self_contained_upgrade(wanted, prepared)
-            && let Some(result) = runner.test_without_bundled_plugins(&edited, wanted).await
+            && let (Some(result), ()) = join(
+                runner.test_without_bundled_plugins(&edited, wanted),
+                self.test_nginx_ahead(prepared),
+            )
+            .await
         {
             result
         } else {

@@ -102,13 +102,24 @@ services! {
     PluginApi: plugin_service_client::PluginServiceClient,
 }
 
+/// The connection of the last call that succeeded. The next call tries it first.
+#[derive(Debug, Default)]
+struct LastConnection(Mutex<Option<Connection>>);
+
+/// A clone starts without a connection, because it may go to another thread. A connection stalls
+/// while the thread that opened it waits at a prompt.
+impl Clone for LastConnection {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Client {
     pub context: Context,
     caller: CallerHeaders,
     dialer: Dialer,
-    /// The connection of the last call that succeeded. The next call tries it first.
-    last_connection: Arc<Mutex<Option<Connection>>>,
+    last_connection: LastConnection,
     /// The control plane runs inside this process, for `--local`.
     pub is_local: bool,
 }
@@ -130,7 +141,7 @@ impl Client {
             caller,
             context,
             dialer,
-            last_connection: Arc::default(),
+            last_connection: LastConnection::default(),
             is_local: false,
         })
     }
@@ -153,7 +164,7 @@ impl Client {
             caller: CallerHeaders::new(None)?,
             context,
             dialer,
-            last_connection: Arc::default(),
+            last_connection: LastConnection::default(),
             is_local: false,
         })
     }
@@ -172,7 +183,7 @@ impl Client {
             caller: CallerHeaders::new(None)?,
             context,
             dialer: dialer(network, insecure),
-            last_connection: Arc::default(),
+            last_connection: LastConnection::default(),
             is_local: true,
         })
     }
@@ -294,7 +305,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let last_connection = self.last_connection.lock().await.clone();
+        let last_connection = self.last_connection.0.lock().await.clone();
         if let Some(connection) = last_connection {
             let fault = match send(connection).await {
                 Ok(response) => return Ok(response),
@@ -303,7 +314,7 @@ impl Client {
             if !is_temporary(&fault) && !is_rejection(&fault) {
                 return Err(fault);
             }
-            *self.last_connection.lock().await = None;
+            *self.last_connection.0.lock().await = None;
         }
 
         let mut search = LeaderSearch {
@@ -319,7 +330,7 @@ impl Client {
             let connection = search.connect().await?;
             match send(connection.clone()).await {
                 Ok(response) => {
-                    *self.last_connection.lock().await = Some(connection);
+                    *self.last_connection.0.lock().await = Some(connection);
                     return Ok(response);
                 }
                 Err(status) => search.handle_error(&status).await?,

@@ -80,12 +80,11 @@ async fn delete(
     response.needed.extend(preview.needed);
 
     // If the leader fails after the deletion, the retry of the call finds nothing to delete.
-    if response.pruned.len() < preview.pruned.len() {
-        let gone = select_gone(client, preview.pruned).await?;
-        if gone.len() > response.pruned.len() {
+    if response.pruned.is_empty() {
+        response.pruned = select_gone(client, preview.pruned).await?;
+        if !response.pruned.is_empty() {
             let members = client.cluster().await?.members;
             response.pending_members = members.iter().map(|member| member.id).collect();
-            response.pruned = gone;
         }
     }
     Ok(response)

@@ -50,9 +50,11 @@ pub use failure::{Failure, FailureFacts};
 pub use kong_facts::{KongFacts, KongState, LatePlane, LostPlane, PostedConfig};
 pub use kong_role::KongRole;
 pub use purpose::Purpose;
-pub use runtime::{Architecture, DUMP_FILE, Runtime};
+pub use runtime::{Architecture, DUMP_FILE, Runtime, SERVER_FILE};
 pub use shipped::{KongLibraries, KongRocks};
-pub use status::{Entity, EntityReport, FoundPlugin, NodeStatus, PluginStatus, PreflightCheck};
+pub use status::{
+    Entity, EntityReport, FoundPlugin, FoundServer, NodeStatus, PluginStatus, PreflightCheck,
+};
 pub use step_word::StepWord;
 
 /// Log position of the entry that authorised an action: unique, ordered, never reused. Several

@@ -1,8 +1,9 @@
-//! Checks that every target node can run the executables of a release in Go.
+//! Checks that every target node can run the executables and libraries of a release.
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{Architecture, KongRole};
 
@@ -83,6 +84,31 @@ pub(super) fn ensure_runnable(
                     "install a directory that also has this build: {command}"
                 )),
             );
+        }
+    }
+    Ok(())
+}
+
+/// Rejects an install if an agent would not accept the release's files.
+///
+/// # Errors
+/// `FEATURE_LEVEL`.
+pub(super) fn ensure_agents_accept_files(
+    sources: ViewSources<'_>,
+    operation: &Operation,
+) -> Result<(), Fault> {
+    let release = sources.state.releases.get(&operation.release);
+    let Some(file) = release.and_then(|release| release.find_file_of_level_five()) else {
+        return Ok(());
+    };
+    for node in operation.nodes() {
+        if sources
+            .fleet
+            .level(&node)
+            .is_some_and(|level| level < Level::FIVE)
+        {
+            let message = format!("the agent of node {node} is too old for a release with {file}");
+            return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade kctl on that node"));
         }
     }
     Ok(())

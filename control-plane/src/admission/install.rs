@@ -131,6 +131,7 @@ fn check_target_nodes(
 ) -> Result<(), Fault> {
     let is_lua = architectures.is_empty();
     executables::ensure_runnable(sources, operation, architectures)?;
+    executables::ensure_agents_accept_files(sources, operation)?;
     ownership::ensure_no_foreign_copy(sources, operation, is_lua)?;
     if !request.allow_shadow
         && let Some(release) = sources.state.releases.get(&operation.release)

@@ -76,7 +76,8 @@ fn ensure_not_bundled(
         && kong.bundles(plugin.as_str())
     {
         let message = format!("{plugin} comes with {kong}, which runs on node {node}");
-        return Err(Fault::new(Code::PLUGIN_BUNDLED, message).hint("give the plugin another name"));
+        return Err(Fault::new(Code::PLUGIN_BUNDLED, message)
+            .hint("give the plugin another name: add --as NAME"));
     }
     Ok(())
 }

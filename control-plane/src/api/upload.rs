@@ -95,6 +95,11 @@ impl Api {
         // those of its libraries from level 4. An install works without them.
         let level = self.consensus.with_state(|state| state.level());
         if level < Level::FIVE {
+            if let Some(file) = release.find_file_of_level_five() {
+                let message = format!("a release with {file} needs feature level 5 on all members");
+                return Err(Fault::new(Code::FEATURE_LEVEL, message)
+                    .hint("finish the upgrade: kctl status"));
+            }
             release.provisional = false;
         }
         if level < Level::THREE {

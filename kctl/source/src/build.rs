@@ -110,7 +110,8 @@ fn ensure_no_native_library(directory: &Path) -> Result<(), Fault> {
         "the build produced {:?}, a native library",
         library.file_name()
     );
-    Err(packing_error(Code::NATIVE_NOT_ALLOWED, message))
+    Err(Fault::new(Code::NATIVE_NOT_ALLOWED, message)
+        .hint("run `luarocks make --pack-binary-rock`, and name that file with --allow-native"))
 }
 
 /// The directory to build in, and its rockspec.

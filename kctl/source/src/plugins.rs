@@ -4,11 +4,13 @@
 //! A source without a plugin is a *library*, and is packed with the plugin before it:
 //! `plugin-a lib-1 plugin-b lib-2` gives two releases.
 
+use std::collections::BTreeSet;
+
 use kctl_package::{LoadedPackage, RockContents};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use crate::{FetchedSources, Source, rocks};
+use crate::{FetchedSources, PluginChoice, Source, rocks};
 
 impl FetchedSources {
     /// The first source, with all others as its libraries.
@@ -26,9 +28,28 @@ impl FetchedSources {
 
         let mut plugins = Vec::new();
         for source in self.group_by_plugin(|source| self.contains_plugin(source)) {
-            plugins.extend(split_by_choice(source));
+            plugins.extend(split_by_choice(choose_all_if_wanted(source)));
         }
         Ok(plugins)
+    }
+
+    /// Makes one source of those that have executables of the same plugins, such as an archive for
+    /// each architecture.
+    pub(super) fn join_go_builds(&mut self) {
+        let mut joined: Vec<(BTreeSet<String>, Source)> = Vec::new();
+        for source in std::mem::take(&mut self.sources) {
+            // With choices, the caller has said which plugin each source is.
+            let plugins = if source.choices.is_empty() {
+                source.list_go_plugins()
+            } else {
+                BTreeSet::new()
+            };
+            match joined.iter_mut().find(|(others, _)| *others == plugins) {
+                Some((_, first)) if !plugins.is_empty() => first.other_builds.push(source.path),
+                _ => joined.push((plugins, source)),
+            }
+        }
+        self.sources = joined.into_iter().map(|(_, source)| source).collect();
     }
 
     fn contains_plugin(&self, source: &Source) -> bool {
@@ -38,8 +59,14 @@ impl FetchedSources {
         }
         match self.find_packing_error(source) {
             None => true,
-            // With these two errors, the source has a plugin, and only needs --name.
-            Some(code) => matches!(code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN),
+            // With these errors, the source has a plugin, and packing will say what it lacks.
+            Some(code) => matches!(
+                code,
+                Code::MULTIPLE_PLUGINS
+                    | Code::NAME_UNKNOWN
+                    | Code::PLUGIN_BUNDLED
+                    | Code::ARCHITECTURE_MISSING
+            ),
         }
     }
 
@@ -139,6 +166,26 @@ impl FetchedSources {
         let contents = RockContents::read(path, self.catalog.lua()).ok()?;
         contents.plugins().is_empty().then_some(contents.modules)
     }
+}
+
+/// Chooses each plugin of a source that has several, if the command takes them all.
+fn choose_all_if_wanted(mut source: Source) -> Source {
+    let options = &source.options;
+    if !options.takes_all_plugins || options.choice.name.is_some() {
+        return source;
+    }
+    // Packing reports an error.
+    let names = source.list_plugins(&options.load).unwrap_or_default();
+    if names.len() > 1 {
+        source.choices = names
+            .into_iter()
+            .map(|name| PluginChoice {
+                name: Some(name),
+                ..PluginChoice::default()
+            })
+            .collect();
+    }
+    source
 }
 
 /// Returns a copy of the source for each of its *choices*, which each name one plugin to pack from

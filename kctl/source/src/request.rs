@@ -26,6 +26,8 @@ pub struct Options {
     pub load: LoadOptions,
     /// Run the build commands of a rockspec on this machine.
     pub allow_build: bool,
+    /// A source with several plugins gives them all, instead of an error.
+    pub takes_all_plugins: bool,
     pub nginx: Vec<NginxSetting>,
     /// The digest of the first source.
     pub sha256: Option<Digest>,

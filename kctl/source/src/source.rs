@@ -5,12 +5,13 @@
 //! a source several times, for example to find its dependencies.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 
 use kctl_package::{
-    LoadOptions, LoadedPackage, Sources, add_dependencies, go, read, read_published,
+    LoadOptions, LoadedPackage, Sources, add_dependencies, go, native, parse_plugin_name, read,
+    read_published,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -32,6 +33,8 @@ pub struct Source {
     pub(crate) choices: Vec<PluginChoice>,
     /// Rocks, archives and directories whose modules become part of the release.
     pub(crate) dependencies: Vec<PathBuf>,
+    /// Further sources with executables of the same plugin in Go.
+    pub(crate) other_builds: Vec<PathBuf>,
     /// The rocks of servers that the solver chose for it.
     pub(crate) libraries: Vec<RockOrigin>,
     host: &'static dyn Host,
@@ -49,6 +52,7 @@ type GoResult = Result<Option<LoadedPackage>, Fault>;
 struct ReadKey {
     name: Option<PluginName>,
     allow_native: bool,
+    will_rename: bool,
     ignore_rockspec: bool,
     is_published: bool,
 }
@@ -62,6 +66,7 @@ impl Source {
             published: None,
             choices: Vec::new(),
             dependencies: Vec::new(),
+            other_builds: Vec::new(),
             libraries: Vec::new(),
             host,
             lua_cache: Rc::default(),
@@ -75,9 +80,15 @@ impl Source {
     /// Those of an invalid name.
     pub fn load_options(&self) -> Result<LoadOptions, Fault> {
         let Options { choice, load, .. } = &self.options;
-        let name = choice.name.as_deref().map(PluginName::parse).transpose()?;
+        let will_rename = choice.instance.is_some();
+        let parse = if will_rename {
+            PluginName::parse_original
+        } else {
+            parse_plugin_name
+        };
         Ok(LoadOptions {
-            name,
+            name: choice.name.as_deref().map(parse).transpose()?,
+            will_rename,
             version: choice.as_version.clone(),
             ..load.clone()
         })
@@ -101,6 +112,21 @@ impl Source {
             loaded.package =
                 add_dependencies(loaded.package, &self.dependencies, options, self.host.lua())?;
         }
+        if options.server_args.is_some() && loaded.package.runtime().is_lua() {
+            let message = format!(
+                "{} is written in Lua, and has no server",
+                loaded.package.plugin
+            );
+            return Err(
+                Fault::new(Code::DECLARATION_INVALID, message).hint("leave --server-args out")
+            );
+        }
+        // A rock that kctl has written must give the same release again.
+        let is_finished =
+            self.dependencies.is_empty() && self.path.to_string_lossy().ends_with(".all.rock");
+        if !is_finished {
+            loaded.package = native::add_loaders(loaded.package)?;
+        }
         loaded.package = loaded.package.with_nginx(&self.options.nginx)?;
         loaded.package.libraries.clone_from(&self.libraries);
         Ok(loaded)
@@ -111,6 +137,9 @@ impl Source {
         let sources = match self.read(options) {
             Err(e) if self.may_build(&e) => {
                 build::build_and_read(&self.path, options, self.host.lua())?.0
+            }
+            Err(error) if self.may_be_go(&error) => {
+                return Ok(Vec::from_iter(go::list_plugins(&self.path)));
             }
             sources => sources?,
         };
@@ -142,6 +171,7 @@ impl Source {
         let LoadOptions {
             name,
             allow_native,
+            will_rename,
             ignore_rockspec,
             ..
         } = options.clone();
@@ -151,6 +181,7 @@ impl Source {
         let key = ReadKey {
             name,
             allow_native,
+            will_rename,
             ignore_rockspec,
             is_published,
         };
@@ -161,9 +192,9 @@ impl Source {
             .clone()
     }
 
-    /// Loads the source as a plugin in Go, if the `error` from reading it as Lua leaves that
-    /// possible. A downloaded rock is always Lua.
-    fn load_go_plugin(&self, error: &Fault, options: &LoadOptions) -> GoResult {
+    /// Whether the `error` from reading the source as Lua leaves a plugin in Go possible. A
+    /// downloaded rock is always Lua.
+    fn may_be_go(&self, error: &Fault) -> bool {
         // A Go executable is no archive, and a source in Go may exceed the limits for Lua.
         let no_lua_codes = [
             Code::NO_PLUGIN_FOUND,
@@ -171,14 +202,32 @@ impl Source {
             Code::ARCHIVE_TOO_LARGE,
             Code::TOO_MANY_ENTRIES,
         ];
-        if self.published.is_some() || !no_lua_codes.contains(&error.code) {
+        self.published.is_none() && no_lua_codes.contains(&error.code)
+    }
+
+    /// The plugins in Go of a source that has none in Lua.
+    pub(crate) fn list_go_plugins(&self) -> BTreeSet<String> {
+        match self.read(&self.options.load) {
+            Err(error) if self.may_be_go(&error) => go::list_plugins(&self.path),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// Loads the source as a plugin in Go, after reading it as Lua has failed with `error`.
+    fn load_go_plugin(&self, error: &Fault, options: &LoadOptions) -> GoResult {
+        if error.code == Code::NATIVE_NOT_ALLOWED
+            && let Some(old_form) = go::find_old_form(&self.path)
+        {
+            return Err(old_form);
+        }
+        if !self.may_be_go(error) {
             return Ok(None);
         }
 
         let mut cache = self.go_cache.borrow_mut();
         let mut loaded = cache
             .entry(options.name.clone())
-            .or_insert_with(|| go::load(&self.path, options))
+            .or_insert_with(|| go::load(&self.path, &self.other_builds, options))
             .clone()?;
         // The cache is keyed by name only, so its entry may have the version of an earlier call.
         if let Some(loaded) = &mut loaded

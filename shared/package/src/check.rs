@@ -74,7 +74,7 @@ pub(super) fn check_extra_modules(
             .chain(extras.iter().map(|(_, bytes)| bytes)),
     )?;
     for (file, bytes) in extras {
-        check_extra_module(file, bytes)?;
+        check_installed_file(file, bytes)?;
     }
 
     // Includes the plugin's own files: directories that both have must not differ in case either.
@@ -91,7 +91,7 @@ pub(super) fn check_extra_modules(
 }
 
 /// Checks the number and the size of all files.
-fn check_totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Fault> {
+pub(super) fn check_totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Fault> {
     let sizes: Vec<u64> = files.map(|bytes| bytes.len() as u64).collect();
     let count = sizes.len();
     let total: u64 = sizes.iter().sum();
@@ -105,8 +105,8 @@ fn check_totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Faul
     Err(packing_error(Code::ARCHIVE_TOO_LARGE, message))
 }
 
-/// Checks one extra module.
-pub(super) fn check_extra_module(file: &str, bytes: &[u8]) -> Result<(), Fault> {
+/// Checks one file, by its path below a Lua root.
+pub(super) fn check_installed_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     check_file(file, bytes)?;
     if artifact::split_ustar_path(file).is_some() {
         Ok(())
@@ -148,7 +148,7 @@ fn too_long(file: &str) -> Fault {
 }
 
 /// Rejects paths and their directories that are the same where a file system ignores case.
-fn check_collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
+pub(super) fn check_collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
     // By lower-case path: its original spelling, and whether it is a file.
     let mut seen: BTreeMap<String, (&str, bool)> = BTreeMap::new();
     for file in files {

@@ -11,7 +11,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, find_contradiction};
 use serde::Deserialize;
 
-use super::{Package, check, packing_error, sort_and_hash};
+use super::{Package, packing_error};
 
 /// Its path below `kong/plugins/NAME`.
 pub const DECLARATION_FILE: &str = "kctl.toml";
@@ -45,7 +45,7 @@ impl Package {
     ///
     /// # Errors
     /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE`.
-    pub fn with_nginx(mut self, additions: &[NginxSetting]) -> Result<Self, Fault> {
+    pub fn with_nginx(self, additions: &[NginxSetting]) -> Result<Self, Fault> {
         let mut settings = self.nginx_settings()?;
         settings.retain(|old| !additions.iter().any(|new| new.contradicts(old)));
         settings.extend(additions.iter().cloned());
@@ -55,19 +55,7 @@ impl Package {
             return Ok(self);
         }
 
-        let others = self
-            .files
-            .into_iter()
-            .filter(|file| file.entry.path != DECLARATION_FILE)
-            .map(|file| (file.entry.path, file.bytes));
-        let mut files: Vec<_> = others
-            .chain([(DECLARATION_FILE.to_owned(), to_toml(&settings).into_bytes())])
-            .collect();
-        files.sort();
-        check::check_plugin_files(&self.plugin, &files)?;
-        self.files = sort_and_hash(files);
-        // A generated version contains the digest, which has just changed.
-        Ok(self.with_fresh_version())
+        self.with_file(DECLARATION_FILE, to_toml(&settings).into_bytes())
     }
 }
 

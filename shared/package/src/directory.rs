@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
@@ -177,6 +177,10 @@ fn read_file(
     let path_text = String::from_utf8_lossy(tree_path);
     let to_fault = |e: io::Error| archive::read_error(&e, &path_text);
 
+    // The server of a plugin in Go often listens beside its executable.
+    if metadata.file_type().is_socket() && path_text.ends_with(".socket") {
+        return Ok(());
+    }
     if !metadata.is_file() {
         let message = format!(
             "{} is neither a file nor a directory",

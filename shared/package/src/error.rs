@@ -63,7 +63,7 @@ fn default_hint(code: &Code) -> &'static str {
             "ship the source: bytecode cannot be reviewed and fits one LuaJIT only"
         }
         Code::NATIVE_NOT_ALLOWED => {
-            "leave the library out and install it on the nodes without kctl"
+            "to pack it, add --allow-native; or leave it out, and install it without kctl"
         }
         Code::DECLARATION_INVALID => {
             "correct kctl.toml, for example:  \
@@ -110,7 +110,7 @@ pub fn parse_plugin_name(name: &str) -> Result<PluginName, Fault> {
     PluginName::parse(name).map_err(|e| {
         let hint = match e.code {
             Code::PLUGIN_BUNDLED => {
-                "rename the plugin's directory: Kong's own plugins are never replaced"
+                "Kong's own plugins are never replaced; name this copy alone, with --as NAME"
             }
             Code::NAME_RESERVED => "rename the plugin's directory",
             _ => "name it with --name, or rename the plugin's directory",

@@ -15,7 +15,7 @@ use super::layout::ENTRY_POINTS;
 use super::published::RockContents;
 use super::rockspec::Evaluator;
 use super::source::LoadOptions;
-use super::{Package, check, path, sort_and_hash};
+use super::{Package, check, common_folders, path, sort_and_hash};
 
 pub(super) use shadow::is_in_every_kong;
 pub use shadow::{ensure_no_shadows, find_shadowed_kong, module_name};
@@ -48,12 +48,12 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
     };
 
     path::normalize(file.as_bytes())?;
-    if !file.ends_with(".lua") {
+    let Some(stem) = path::module_stem(file) else {
         return invalid("is not a Lua module");
-    }
+    };
     let is_in_plugin_dir = file.starts_with(&format!("kong/plugins/{plugin}/"));
     // Lua would read a dot in the name as a directory separator.
-    let has_dot_in_name = file.trim_end_matches(".lua").contains('.');
+    let has_dot_in_name = stem.trim_end_matches(".lua").contains('.');
     if is_in_plugin_dir || path::is_hidden(file) || has_dot_in_name {
         return invalid("cannot be a module beside the plugin");
     }
@@ -155,9 +155,14 @@ fn read_dependency(
         message: format!("{name}: {}", error.message),
         ..error
     };
-    let files = RockContents::read(dependency, lua)
-        .and_then(RockContents::into_library_modules)
-        .map_err(prefix_name)?;
+    let contents = RockContents::read(dependency, lua).map_err(prefix_name)?;
+    if !options.allow_native {
+        contents.ensure_only_lua().map_err(prefix_name)?;
+    }
+    let mut files = contents.into_library_modules().map_err(prefix_name)?;
+    if files.is_empty() {
+        files = common_folders::read_whole(dependency).map_err(prefix_name)?;
+    }
     if files.is_empty() {
         let message = format!(
             "{} has no modules: it is no rock, and no rockspec lists any",
@@ -188,7 +193,7 @@ mod tests {
     #[test]
     fn invalid_extra_modules_are_rejected() {
         for (path, code) in [
-            ("resty/foo.so", "MODULE_INVALID"),
+            ("resty/foo.dll", "MODULE_INVALID"),
             ("resty/foo.txt", "MODULE_INVALID"),
             ("kong/plugins/mine/more.lua", "MODULE_INVALID"),
             ("resty/foo.bar.lua", "MODULE_INVALID"),

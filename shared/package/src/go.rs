@@ -2,8 +2,10 @@
 //!
 //! ```text
 //! kctl-dump.json        what `-dump` prints; Kong reads this file, so no executable runs as root
+//! kctl-server.toml      optional; see [`ServerOptions`]
 //! kctl.toml             optional, as for Lua
 //! linux-amd64/NAME      at least one executable
+//! linux-amd64/…         data files, beside each executable
 //! linux-arm64/NAME
 //! ```
 //!
@@ -13,9 +15,12 @@
 //! The *artifact* is the release as a *canonical* tar: the same files always give the same bytes. A
 //! tar that differs from that form is rejected, with the reason [`OTHER_BYTES`].
 
+mod data;
 mod dump;
+mod file_name;
 mod find;
-mod format;
+mod server;
+mod source;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -26,19 +31,23 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP_FILE};
+use kctl_shared::spec::{Architecture, DUMP_FILE, SERVER_FILE};
 use sha2::{Digest as _, Sha256};
 
 use super::archive::{fill, read_error, truncated};
 use super::artifact::{self, BLOCK, ExecutableSink, OTHER_BYTES, not_canonical};
 use super::error::{packing_error, quote_name};
+use super::format::{Format, HEAD_LEN};
 use super::limits::{MAX_EXECUTABLE, MAX_FILE_BYTES};
-use super::{DECLARATION_FILE, Package, PackagedFile, hash_tree, rock};
+use super::{DECLARATION_FILE, Package, PackagedFile, check, hash_tree, rock};
+pub use data::working_dir;
 pub use dump::Dump;
-pub(super) use find::is_relevant_file;
-pub use find::load;
-use format::Format;
-pub(super) use format::HEAD_LEN;
+pub use find::{find_old_form, list_plugins, load, query_priority};
+pub use server::ServerOptions;
+pub(super) use source::is_relevant_file;
+
+/// The files of a release that kctl itself reads.
+const KCTL_FILES: [&str; 3] = [DUMP_FILE, SERVER_FILE, DECLARATION_FILE];
 
 /// Checks the files of a release, as [`read_artifact`] does.
 pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
@@ -46,6 +55,11 @@ pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> R
         check_size(plugin, path, bytes.len() as u64)?;
         check_content(plugin, path, bytes)?;
     }
+    let small_files = files
+        .iter()
+        .filter(|(path, _)| Architecture::of_executable(plugin, path).is_none());
+    check::check_totals(small_files.map(|(_, bytes)| bytes))?;
+    check::check_collisions(files.iter().map(|(path, _)| path))?;
     require_executable(plugin, files.iter().map(|(path, _)| path))
 }
 
@@ -53,7 +67,7 @@ pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> R
 fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
     match Architecture::of_executable(plugin, path) {
         Some(_) => check_size_limit(path, size, MAX_EXECUTABLE),
-        None if [DUMP_FILE, DECLARATION_FILE].contains(&path) => {
+        None if KCTL_FILES.contains(&path) || data::is_data_path(path) => {
             check_size_limit(path, size, MAX_FILE_BYTES)
         }
         None => {
@@ -93,11 +107,15 @@ fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fa
             return Err(packing_error(Code::NAME_MISMATCH, message));
         }
     }
+    if path == SERVER_FILE {
+        ServerOptions::parse(bytes)?;
+    }
     match Architecture::of_executable(plugin, path) {
         Some(named) if Format::of(bytes) != Some(Format::Linux(named)) => Err(not_canonical(
             &format!("{path} is no executable for Linux on {named}"),
         )),
-        _ => Ok(()),
+        Some(_) => Ok(()),
+        None => check::check_installed_file(&artifact::full_path(plugin, path), bytes),
     }
 }
 
@@ -139,6 +157,7 @@ pub(super) fn read_artifact(
             return Err(not_canonical(OTHER_BYTES));
         }
         files.push(read_file(&plugin, path, size, input, sink)?);
+        check::check_totals(files.iter().map(|file| &file.bytes))?;
         expect_zeros(input, artifact::padding(size))?;
     }
 
@@ -149,6 +168,7 @@ pub(super) fn read_artifact(
     if trailing_bytes > 0 {
         return Err(not_canonical(OTHER_BYTES));
     }
+    check::check_collisions(files.iter().map(|file| &file.entry.path))?;
     require_executable(&plugin, files.iter().map(|file| &file.entry.path))?;
     Ok(Package::from_checked_files(plugin, files))
 }

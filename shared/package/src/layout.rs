@@ -28,9 +28,9 @@ use kctl_shared::name::PluginName;
 use super::error::{packing_error, parse_plugin_name, quote_name};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_in_plugin_error};
-use super::{LoadOptions, archive, artifact, naming, path};
+use super::{LoadOptions, archive, artifact, naming, path, vault};
 use candidates::{Candidate, Layout};
-use extra_modules::ExtraModule;
+pub(super) use extra_modules::ExtraModule;
 use plugin_files::PluginSources;
 pub(super) use search::{MAX_ROCKSPECS, Search};
 
@@ -124,6 +124,8 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
     if !options.allow_native {
         reject_native_libraries(&tree, &search)?;
     }
+
+    vault::ensure_no_vault(&tree)?;
 
     let is_rockspec_given = query.rockspec.is_some() && !options.ignore_rockspec;
     let rockspecs = collect_rockspecs(&tree, &search, &query, lua);
@@ -226,7 +228,7 @@ fn extract_plugin(
 
     let is_bare = chosen.layout == Layout::Bare;
     let plugin = if !is_bare {
-        parse_plugin_name(&chosen.name)?
+        query.options.parse_name(&chosen.name)?
     } else if let Some(name) = &query.options.name {
         name.clone()
     } else {
@@ -249,6 +251,7 @@ fn extract_plugin(
         list: &list,
         files: &files,
         root,
+        plugins_dir: search::parent(&chosen.folder),
     };
     let found = extra_modules::find(&source, search, rockspec.as_ref());
 
@@ -291,11 +294,24 @@ fn find_nearby_files(
         let is_of_other_plugin = other_folders
             .iter()
             .any(|folder| search::is_at_or_above(folder, file));
-        if may_belong_to_plugin(file, bare_dir) && !is_of_other_plugin {
+        if (may_belong_to_plugin(file, bare_dir) || is_in_common_folder(tree, file))
+            && !is_of_other_plugin
+        {
             nearby_files.push(file.to_owned());
         }
     }
     nearby_files
+}
+
+/// Whether the file is in a `kong/plugins/NAME` that is no plugin.
+fn is_in_common_folder(tree: &Tree, file: &str) -> bool {
+    let Some(place) = path::split_plugin_path(file).filter(|place| !place.rest.is_empty()) else {
+        return false;
+    };
+    let folder = file.strip_suffix(place.rest).unwrap_or_default();
+    !ENTRY_POINTS
+        .iter()
+        .any(|entry_point| tree.nodes.contains_key(&format!("{folder}{entry_point}")))
 }
 
 /// Names the bare plugin in `folder` after its code, or the directories and rockspecs around it.
@@ -317,7 +333,7 @@ fn guess_name(
         .filter(|file| search::is_at_or_above(&file.dir, folder))
         .filter_map(RockspecFile::spec)
         .collect();
-    naming::guess_name(&dir_names, &enclosing_specs, files)
+    naming::guess_name(&dir_names, &enclosing_specs, files, query.options)
 }
 
 /// The plugin whose handler or schema has this path below a Lua root.
@@ -354,7 +370,7 @@ pub(super) fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
             (Node::Link, _) => return Err(link_in_plugin_error(&file)),
             (Node::File(Body::OverLimit(size)), _) => return Err(too_large(&file, size)),
             (Node::File(Body::Kept(bytes)), Some(rest)) => files.push((rest.to_owned(), bytes)),
-            (Node::File(Body::Kept(bytes)), None) if file.ends_with(".lua") => {
+            (Node::File(Body::Kept(bytes)), None) if path::module_stem(&file).is_some() => {
                 extras.push((file, bytes))
             }
             _ => {
@@ -478,7 +494,7 @@ fn no_plugin_error(why: &str) -> Fault {
     packing_error(Code::NO_PLUGIN_FOUND, why)
 }
 
-fn native_library_error(path: &str) -> Fault {
+pub(super) fn native_library_error(path: &str) -> Fault {
     packing_error(
         Code::NATIVE_NOT_ALLOWED,
         format!("{} is a native library", quote_name(path)),

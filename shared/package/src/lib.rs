@@ -20,11 +20,13 @@ mod archive;
 mod artifact;
 mod check;
 mod clashes;
+mod common_folders;
 mod declaration;
 pub mod diff;
 mod directory;
 mod error;
 mod extras;
+mod format;
 pub mod go;
 mod hash;
 mod import;
@@ -34,6 +36,7 @@ pub mod limits;
 mod links;
 mod lua;
 mod naming;
+pub mod native;
 mod path;
 mod published;
 pub mod rock;
@@ -43,6 +46,7 @@ mod source;
 mod tar;
 mod tree;
 pub mod upload;
+pub mod vault;
 mod zip;
 
 use kctl_shared::digest::{Digest, FileEntry};
@@ -135,6 +139,19 @@ impl Package {
     /// The version of a plugin that names none.
     pub fn generated_version(&self) -> String {
         format!("0.0.0-{}", self.digest().short())
+    }
+
+    /// Adds or replaces a file below `kong/plugins/NAME`.
+    fn with_file(mut self, path: &str, bytes: Vec<u8>) -> Result<Self, Fault> {
+        let others = self
+            .files
+            .into_iter()
+            .filter(|file| file.entry.path != path)
+            .map(|file| (file.entry.path, file.bytes));
+        let files: Vec<_> = others.chain([(path.to_owned(), bytes)]).collect();
+        check::check_plugin_files(&self.plugin, &files)?;
+        self.files = sort_and_hash(files);
+        Ok(self.with_fresh_version())
     }
 
     /// Lets a generated version follow the digest, after a change of the files.

@@ -7,6 +7,7 @@
 
 mod blocks;
 mod data;
+mod protected;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -55,8 +56,10 @@ pub struct Require {
     pub module: Option<String>,
     /// From 1.
     pub line: usize,
-    /// Called in a `pcall` or similar, so the code can go on without the module.
+    /// The code can go on without the module, for example because it tries it in a `pcall`.
     pub optional: bool,
+    /// This call itself is in a `pcall` or `xpcall`.
+    is_protected: bool,
     /// In a branch of an `if`, or after `and`.
     pub conditional: bool,
     /// In a function, so loading the file may not reach it.
@@ -108,6 +111,7 @@ impl Scan {
         let (tokens, spans) = tokenize(&source[..source.len().min(MAX_SCAN)]);
         let mut scanner = Scanner {
             tokens: &tokens,
+            blocks: Blocks::new(protected::find_functions(&tokens)),
             ..Scanner::default()
         };
         for (at, span) in spans.iter().enumerate() {
@@ -116,6 +120,7 @@ impl Scan {
             }
             scanner.visit(at, span.line);
         }
+        protected::mark_tried_modules(&tokens, &mut scanner.scan.requires);
         scanner.scan
     }
 
@@ -246,7 +251,7 @@ fn read_require(
         return None;
     }
 
-    let pcall_argument = find_pcall_module_argument(tokens, at);
+    let pcall_argument = protected::find_module_argument(tokens, at);
     let module = if let Some(argument) = pcall_argument {
         read_constant(tokens, argument, constants)
     } else {
@@ -267,22 +272,10 @@ fn read_require(
         module: module.map(|(name, _end)| name.replace('/', ".")),
         line,
         optional: is_in_pcall || is_fallback,
+        is_protected: is_in_pcall,
         conditional: blocks.is_in_if() || previous == Some(&Token::Name("and")),
         deferred: blocks.function().is_some(),
     })
-}
-
-/// Returns the index of MODULE if the `require` at `at` is part of `pcall(require, MODULE)` or
-/// `xpcall(require, handler, MODULE)`.
-fn find_pcall_module_argument(tokens: &[Token<'_>], at: usize) -> Option<usize> {
-    if tokens.get(at + 1) != Some(&Token::Sign(b',')) {
-        return None;
-    }
-    match &tokens[..at] {
-        [.., Token::Name("pcall"), Token::Sign(b'(')] => Some(at + 2),
-        [.., Token::Name("xpcall"), Token::Sign(b'(')] => Some(at + 4),
-        _ => None,
-    }
 }
 
 /// Returns a mention if the `name` at `at` begins one of the [`WATCHED_FUNCTIONS`].

@@ -6,11 +6,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
-use super::Package;
-use super::error::{packing_error, parse_plugin_name, quote_name};
+use super::error::{packing_error, quote_name};
 use super::lua::Scan;
 use super::path::file_name;
 use super::rockspec::Rockspec;
+use super::{LoadOptions, Package};
 
 /// Bytes of a version.
 pub const MAX_VERSION: usize = 64;
@@ -104,6 +104,7 @@ pub(super) fn guess_name(
     dir_names: &[&str],
     rockspecs: &[&Rockspec],
     files: &[(String, Vec<u8>)],
+    options: &LoadOptions,
 ) -> Result<PluginName, Fault> {
     let packages = rockspecs.iter().map(|r| r.package.as_str());
     let outer_names = dir_names.iter().copied().chain(packages);
@@ -127,7 +128,7 @@ pub(super) fn guess_name(
 
     // Only invalid syntax moves on to the next candidate. A reserved or bundled name is an error.
     for candidate in &candidates {
-        match parse_plugin_name(candidate) {
+        match options.parse_name(candidate) {
             Err(e) if e.code == Code::NAME_INVALID => {}
             parsed => return parsed,
         }
@@ -257,7 +258,7 @@ mod tests {
             .iter()
             .map(|(p, text)| ((*p).to_owned(), text.as_bytes().to_vec()))
             .collect();
-        guess_name(dir_names, &[], &files)
+        guess_name(dir_names, &[], &files, &LoadOptions::default())
             .map(|name| name.to_string())
             .map_err(|e| e.code)
     }

@@ -206,6 +206,12 @@ pub(super) fn is_archive(path: &str) -> bool {
         .any(|suffix| name.ends_with(suffix))
 }
 
+/// The path of a module in Lua or C without its ending; `None` for any other file.
+pub(super) fn module_stem(path: &str) -> Option<&str> {
+    path.strip_suffix(".lua")
+        .or_else(|| path.strip_suffix(".so"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -16,21 +16,24 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::error::{packing_error, quote_name};
-use super::layout::{ENTRY_POINTS, Listing, Search, SourceKind, plugin_of_entry_point, too_large};
+use super::layout::{
+    ENTRY_POINTS, Listing, Search, SourceKind, native_library_error, plugin_of_entry_point,
+    too_large,
+};
 use super::limits::MAX_UNPACKED;
 use super::rockspec::{COPIED_LUA_DIR, Evaluator, Rockspec, RockspecFile, version_key};
 use super::tree::{Body, Node, Tree};
-use super::{archive, directory, path};
+use super::{archive, directory, path, vault};
 
 /// Where LuaRocks looks for the modules of a rockspec that lists none.
 const MODULE_DIRS: [&str; 3] = ["src", "lua", "lib"];
 
-/// The Lua modules that a rock installs.
+/// The modules that a rock installs, in Lua or compiled.
 #[derive(Clone, Debug)]
 pub struct RockContents {
     /// (path below a Lua root, content)
     pub modules: Vec<(String, Vec<u8>)>,
-    /// Files that LuaRocks installs beside the modules, but that are not Lua or are hidden.
+    /// Files that LuaRocks installs beside the modules, such as data and hidden files.
     pub left_out: Vec<String>,
 }
 
@@ -44,22 +47,39 @@ impl RockContents {
     pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, Fault> {
         let (tree, rockspec) = open(source, lua)?;
         let listing = match rockspec {
-            _ if tree.is_built_rock() => list_built_rock(&tree)?,
+            _ if tree.is_built_rock() => list_built_rock(&tree),
             Some(file) => list_from_rockspec(&tree, &file.parsed?)?,
-            None => list_entry_points(&tree),
+            None => {
+                vault::ensure_no_vault(&tree)?;
+                list_entry_points(&tree)
+            }
         };
 
         let mut modules = Vec::new();
         let mut left_out = Vec::new();
         for (module, path) in listing {
             match tree.nodes.get(&path) {
-                _ if !module.ends_with(".lua") => left_out.push(module),
+                _ if path::module_stem(&module).is_none() => left_out.push(module),
                 Some(Node::File(Body::Kept(bytes))) => modules.push((module, bytes.clone())),
                 Some(Node::File(Body::OverLimit(size))) => return Err(too_large(&path, *size)),
                 _ => left_out.push(module),
             }
         }
         Ok(Self { modules, left_out })
+    }
+
+    /// # Errors
+    /// `NATIVE_NOT_ALLOWED` if the rock has a compiled library.
+    pub fn ensure_only_lua(&self) -> Result<(), Fault> {
+        let mut files = self
+            .modules
+            .iter()
+            .map(|(module, _)| module)
+            .chain(&self.left_out);
+        match files.find(|file| path::is_native_library(file)) {
+            Some(library) => Err(native_library_error(library)),
+            None => Ok(()),
+        }
     }
 
     /// The names of the plugins among the modules.
@@ -288,16 +308,12 @@ fn list_entry_points(tree: &Tree) -> Listing {
     listing
 }
 
-fn list_built_rock(tree: &Tree) -> Result<Listing, Fault> {
-    if let Some(native) = tree
-        .nodes
-        .keys()
-        .find(|p| p.starts_with("lib/") && path::is_native_library(p))
-    {
-        let message = format!("{} is a native library", quote_name(native));
-        return Err(packing_error(Code::NATIVE_NOT_ALLOWED, message));
-    }
-    Ok(list_files_below(tree, "lua/"))
+/// A built rock has its compiled modules below `lib`.
+pub(super) fn list_built_rock(tree: &Tree) -> Listing {
+    let mut listing = list_files_below(tree, "lib/");
+    listing.retain(|(module, _)| path::is_native_library(module));
+    listing.extend(list_files_below(tree, "lua/"));
+    listing
 }
 
 fn list_files_below(tree: &Tree, prefix: &str) -> Listing {
@@ -318,7 +334,7 @@ fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     }
     if let Some(module) = &spec.native {
         let message = format!("its module {} is built from C", quote_name(module));
-        return Err(packing_error(Code::NATIVE_NOT_ALLOWED, message));
+        return Err(Fault::new(Code::NATIVE_NOT_ALLOWED, message).hint("build it with `luarocks build --pack-binary-rock`, and name that file with --allow-native"));
     }
 
     let bases = Search::new(tree, SourceKind::Archive).base_dirs(tree, spec);
@@ -339,6 +355,10 @@ fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
             return Err(packing_error(Code::ROCKSPEC_MODULE_MISSING, message));
         };
         listing.push((module, path));
+    }
+
+    for (library, file) in &spec.libraries {
+        listing.extend(find_in_tree(file).map(|path| (library.clone(), path)));
     }
 
     // A file without a module name keeps its file name, and may be missing.

@@ -97,20 +97,16 @@ fn module_line(directory: &str, path: &str) -> String {
 
 /// The entries of `build.install.lua`, for the files that are not Lua.
 fn install_lines(package: &Package) -> String {
-    let plugin_dir = format!("kong/plugins/{}/", package.plugin);
-    let paths = package
-        .files
-        .iter()
-        .map(|file| file.entry.path.as_str())
-        .filter(|path| !path.ends_with(".lua"));
+    let files = package
+        .installed_files()
+        .filter(|(path, _)| !path.ends_with(".lua"));
 
     let mut lines = String::new();
-    for (number, path) in paths.enumerate() {
+    for (number, (path, _)) in files.enumerate() {
         // LuaRocks takes only the directory from the key, so its last part just has to be unique.
-        let folder = path.strip_suffix(file_name(path)).unwrap_or_default();
-        let key = format!("{plugin_dir}{folder}file{number}").replace('/', ".");
-        let file = format!("{plugin_dir}{path}");
-        lines += &format!("      [{}] = {},\n", lua_string(&key), lua_string(&file));
+        let folder = path.strip_suffix(file_name(&path)).unwrap_or_default();
+        let key = format!("{folder}file{number}").replace('/', ".");
+        lines += &format!("      [{}] = {},\n", lua_string(&key), lua_string(&path));
     }
     lines
 }

@@ -68,6 +68,8 @@ pub(super) struct Rockspec {
     pub autodetects_modules: bool,
     /// A module that is built from C.
     pub native: Option<String>,
+    /// Compiled libraries among its files: (path below a Lua root, file).
+    pub libraries: Vec<(String, String)>,
     /// As LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
     /// The directory of the sources within their archive, if the rockspec names it.

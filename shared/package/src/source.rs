@@ -25,11 +25,12 @@ use super::rockspec::Evaluator;
 use super::rockspec_lookup::ParentRockspec;
 use super::tree::Tree;
 use super::{
-    KnownKong, Package, archive, artifact, directory, extras, naming, published, rockspec_lookup,
+    KnownKong, Package, archive, artifact, common_folders, directory, extras, naming, published,
+    rockspec_lookup,
 };
 
 /// How many left-out files are listed, at most.
-const MAX_LEFT_OUT: usize = 100;
+pub(super) const MAX_LEFT_OUT: usize = 100;
 
 /// How to load a package.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +45,10 @@ pub struct LoadOptions {
     pub ignore_rockspec: bool,
     /// Also take modules beside the plugin that replace Kong's own.
     pub allow_shadow: bool,
+    /// The caller will rename the plugin, so it may have the name of a bundled one.
+    pub will_rename: bool,
+    /// Replace the arguments in the `kctl-server.toml` of a plugin in Go.
+    pub server_args: Option<Vec<String>>,
     /// The Kongs that will load the plugin; empty if they are unknown.
     pub kongs: Vec<KnownKong>,
 }
@@ -64,6 +69,17 @@ impl LoadOptions {
                 Code::VERSION_INVALID,
                 format!("{version:?} is not a valid version"),
             )),
+        }
+    }
+
+    /// Parses the name that the sources give their plugin.
+    ///
+    /// # Errors
+    /// Those of [`parse_plugin_name`].
+    pub fn parse_name(&self, name: &str) -> Result<PluginName, Fault> {
+        match PluginName::parse_original(name) {
+            Ok(original) if self.will_rename => Ok(original),
+            _ => parse_plugin_name(name),
         }
     }
 
@@ -196,7 +212,10 @@ fn read_directory(
     let dir_name = real_path.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
     let prefix = directory::read(path, &mut tree)?;
-    let outcome = layout::find(tree, options.query(&dir_name, SourceKind::Directory), lua)?;
+    let mut outcome = layout::find(tree, options.query(&dir_name, SourceKind::Directory), lua)?;
+    if let Outcome::Plugin(chosen) = &mut outcome {
+        common_folders::add_required(chosen, real_path);
+    }
 
     let mut parent_version = None;
     if let Outcome::Plugin(chosen) = &outcome
@@ -208,7 +227,7 @@ fn read_directory(
         let is_name_guessed = chosen.is_bare && options.name.is_none();
         if is_name_guessed && chosen.plugin.as_str() != parent.plugin {
             let with_name = LoadOptions {
-                name: Some(parse_plugin_name(&parent.plugin)?),
+                name: Some(options.parse_name(&parent.plugin)?),
                 ..options.clone()
             };
             return read(path, &with_name, lua);

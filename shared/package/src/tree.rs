@@ -308,13 +308,13 @@ fn read_and_keep_up_to(
     }
 }
 
-/// Reads all of `content`, and returns its length. The first bytes decide whether it is kept.
+/// Reads all of `content`, and returns its length. Keeps executables, and what may be a data file.
 fn read_if_go_file(path: &str, content: &mut dyn Read) -> io::Result<(u64, Body)> {
     let mut bytes = Vec::new();
-    content.take(go::HEAD_LEN as u64).read_to_end(&mut bytes)?;
-    if !go::is_relevant_file(path, &bytes) {
-        let rest_len = io::copy(content, &mut io::sink())?;
-        return Ok((bytes.len() as u64 + rest_len, Body::Irrelevant));
+    content.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES && !go::is_relevant_file(path, &bytes) {
+        let size = bytes.len() as u64 + io::copy(content, &mut io::sink())?;
+        return Ok((size, Body::OverLimit(size)));
     }
     content.read_to_end(&mut bytes)?;
     Ok((bytes.len() as u64, Body::Kept(bytes)))

@@ -196,6 +196,24 @@ impl PluginName {
         }
         Ok(Self(text.into()))
     }
+
+    /// Also accepts the name of a bundled plugin. It is only for sources that get another name
+    /// before they become a release.
+    ///
+    /// # Errors
+    /// `NAME_INVALID`, `NAME_RESERVED`.
+    pub fn parse_original(text: &str) -> Result<Self, Fault> {
+        if is_bundled(text) {
+            Ok(Self(text.into()))
+        } else {
+            Self::parse(text)
+        }
+    }
+
+    /// Whether every Kong in use has a plugin of this name; see [`Self::parse_original`].
+    pub fn is_always_bundled(&self) -> bool {
+        is_bundled_in(&self.0, OLDEST_COMMON_KONG)
+    }
 }
 
 impl NodeId {

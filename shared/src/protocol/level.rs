@@ -27,7 +27,8 @@ impl Level {
     /// configurations are watched on traffic; releases in Go.
     pub const FOUR: Self = Self(4);
     /// 0.4.0: operations have a purpose, and end only when their configurations are served;
-    /// upgrades are rehearsed.
+    /// upgrades are rehearsed; releases have options and data files for their servers, and compiled
+    /// modules beside the plugin.
     pub const FIVE: Self = Self(5);
     /// The highest level of this build.
     pub const SUPPORTED: Self = Self::FIVE;

@@ -10,6 +10,8 @@ use crate::word_enum;
 
 /// The file of a release in Go that tells Kong the plugin's name, version and schema.
 pub const DUMP_FILE: &str = "kctl-dump.json";
+/// The optional file of a release in Go with its server's arguments, priority and data files.
+pub const SERVER_FILE: &str = "kctl-server.toml";
 
 word_enum! {
     /// What runs a release. It decides the release's files, its settings in kong.conf, and its

@@ -91,6 +91,21 @@ pub struct FoundPlugin {
     /// kctl wrote its nginx settings into kong.conf.
     #[serde(default)]
     pub set_nginx: bool,
+    /// Set if a release in Go can take its server over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<FoundServer>,
+}
+
+/// How a plugin server runs that was set up without kctl.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundServer {
+    pub priority: Option<i32>,
+    /// Without `-kong-prefix`. A value that may be a secret is masked.
+    pub args: Vec<String>,
+    /// The agent found the arguments, and masked none.
+    pub has_all_args: bool,
+    /// Sentences about what else a takeover may change.
+    pub warnings: Vec<String>,
 }
 
 word_enum! {

@@ -30,6 +30,8 @@ pub struct Catalog {
     pub servers: Servers,
     /// With a lock, only its rocks can be fetched.
     pub lock: Option<LockFile>,
+    /// A rock with C modules is taken as a binary rock.
+    pub allows_native: bool,
     /// By the name that was asked for: `NAME` or `USER/NAME`.
     rocks: BTreeMap<(String, RockVersion), Rock>,
     /// The directory of all downloads. The first download creates it.
@@ -98,6 +100,7 @@ impl Catalog {
         Self {
             servers,
             lock: None,
+            allows_native: false,
             rocks: BTreeMap::new(),
             folder: None,
             subdirectory_count: 0,
@@ -167,11 +170,24 @@ impl Catalog {
                 .fetch_locked(name, &locked.clone(), &file.label.clone())
                 .await;
         }
-        let (offer, bytes) = self
-            .servers
-            .download(&Requirement::exactly(name, version.clone()))
-            .await?;
-        self.add(name, offer, &bytes)
+        let wanted = Requirement::exactly(name, version.clone());
+        let (offer, bytes) = self.servers.download(&wanted, |_| true).await?;
+        let first = offer.clone();
+        let rock = self.add(name, offer, &bytes)?;
+
+        // The same server may also have it compiled, for this machine's processor.
+        let platform = format!("linux-{}", std::env::consts::ARCH);
+        let is_foreign = first.file.arch.starts_with("linux-") && first.file.arch != platform;
+        let is_binary = |offer: &Offer| offer.server == first.server && offer.file.arch == platform;
+        let wants_binary = self.allows_native && (rock.info.needs_build.is_some() || is_foreign);
+        if !wants_binary {
+            return Ok(rock);
+        }
+        match self.servers.download(&wanted, is_binary).await {
+            Ok((offer, bytes)) => self.add(name, offer, &bytes),
+            Err(fault) if fault.code == Code::ROCK_NOT_FOUND => Ok(rock),
+            Err(fault) => Err(fault),
+        }
     }
 
     /// Downloads a rock that the lock lists. `label` is the lock's name in messages.
@@ -297,8 +313,9 @@ impl Catalog {
         // already, its rockspec's reason no longer applies, and only native code is one.
         if file.is_built() {
             info.needs_build = RockContents::read(&path, self.lua())
+                .and_then(|contents| contents.ensure_only_lua())
                 .err()
-                .filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
+                .filter(|e| e.code == Code::NATIVE_NOT_ALLOWED && !self.allows_native);
         }
 
         let entry = LockedRock {
@@ -440,13 +457,17 @@ fn needs_build_error(rock: &Rock, wanted_by: WantedBy<'_>, obstacle: &Fault) -> 
     let name = &rock.entry.name;
     let label = rock.label();
     let hint = match (wanted_by, &obstacle.code) {
+        (WantedBy::Command, &Code::NATIVE_NOT_ALLOWED) => {
+            "use its binary rock with --allow-native; `luarocks build --pack-binary-rock` makes one"
+                .to_owned()
+        }
         (WantedBy::Command, _) => format!(
             "get its sources with `luarocks unpack {label}`, then: \
              kctl plugin pack DIR --allow-build"
         ),
         (WantedBy::Dependencies(_), &Code::NATIVE_NOT_ALLOWED) => format!(
             "nodes never build anything for kctl: run `luarocks install {label}` on every node \
-             or in its image, then add --provided {name}"
+             or in its image, then add --provided {name}; or use its binary rock with --allow-native"
         ),
         (WantedBy::Dependencies(_), _) => format!(
             "build it with `luarocks build --pack-binary-rock {label}` and name that file after \

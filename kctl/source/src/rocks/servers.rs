@@ -595,9 +595,13 @@ impl Servers {
 
     /// Downloads a rock of an exact version. If a file is missing or its server is down, this tries
     /// the next offer: another file of the same server, or that of a mirror.
-    pub async fn download(&self, wanted: &Requirement) -> Result<(Offer, Vec<u8>), Fault> {
+    pub async fn download(
+        &self,
+        wanted: &Requirement,
+        is_usable: impl Fn(&Offer) -> bool,
+    ) -> Result<(Offer, Vec<u8>), Fault> {
         let mut offers = self.offers(wanted);
-        offers.retain(|offer| Some(&offer.file.version) == wanted.version());
+        offers.retain(|offer| Some(&offer.file.version) == wanted.version() && is_usable(offer));
 
         let mut failures: Vec<(Server, Failure)> = Vec::new();
         for offer in offers {

@@ -9,13 +9,14 @@ use kctl_shared::fault::Fault;
 
 use crate::KnownKong;
 use crate::error::quote_name;
+use crate::path::module_stem;
 
 /// The oldest version that is still in use, and the newest.
 const IN_USE: [(u16, u16); 2] = [(2, 8), KnownKong::NEWEST];
 
 /// The name under which Lua finds the file.
 pub fn module_name(path: &str) -> String {
-    let bare = path.strip_suffix(".lua").unwrap_or(path);
+    let bare = module_stem(path).unwrap_or(path);
     bare.strip_suffix("/init").unwrap_or(bare).replace('/', ".")
 }
 

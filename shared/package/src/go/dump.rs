@@ -15,6 +15,7 @@ use kctl_shared::spec::DUMP_FILE;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
 
+use super::working_dir;
 use crate::Package;
 use crate::error::quote_name;
 use crate::limits::MAX_FILE_BYTES;
@@ -43,6 +44,9 @@ impl Dump {
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let mut json: Value =
             serde_json::from_slice(text).map_err(|error| format!("is not JSON ({error})"))?;
+        if json[0]["Name"].is_string() {
+            return Err("is the old form of go-pdk 0.6 and earlier".into());
+        }
         if !describes_one_plugin(&json) {
             return Err("does not describe one plugin in the way of go-pdk 0.7 and later".into());
         }
@@ -60,11 +64,25 @@ impl Dump {
     /// What went wrong, as a sentence without its subject.
     pub fn query(
         executable: &Path,
+        args: &[String],
+        user: Option<(u32, u32)>,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<Self, String> {
+        // The server's `args` may name files that only the nodes have, but some programs demand them.
+        match Self::query_once(executable, &[], user, variables) {
+            Err(_) if !args.is_empty() => Self::query_once(executable, args, user, variables),
+            outcome => outcome,
+        }
+    }
+
+    fn query_once(
+        executable: &Path,
+        args: &[String],
         user: Option<(u32, u32)>,
         variables: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
         let deadline = Instant::now() + TIME_LIMIT;
-        let mut child = spawn_when_not_busy(executable, user, variables, deadline)?;
+        let mut child = spawn_when_not_busy(executable, args, user, variables, deadline)?;
         let output = read_in_background(child.stdout.take());
         let errors = read_in_background(child.stderr.take());
 
@@ -110,6 +128,16 @@ impl Dump {
         self.plugin()["Version"].as_str().unwrap_or_default()
     }
 
+    pub fn priority(&self) -> Option<i32> {
+        self.plugin()["Priority"].as_i64()?.try_into().ok()
+    }
+
+    #[must_use]
+    pub fn with_priority(mut self, priority: i32) -> Self {
+        self.0["Plugins"][0]["Priority"] = priority.into();
+        self
+    }
+
     pub fn to_bytes(&self) -> Vec<u8> {
         format!("{:#}\n", self.0).into_bytes()
     }
@@ -124,12 +152,14 @@ fn describes_one_plugin(dump: &Value) -> bool {
 
 fn spawn_when_not_busy(
     executable: &Path,
+    args: &[String],
     user: Option<(u32, u32)>,
     variables: &BTreeMap<String, String>,
     deadline: Instant,
 ) -> Result<Child, String> {
+    let mut directory = working_dir(executable);
     loop {
-        let error = match spawn(executable, user, variables) {
+        let error = match spawn(executable, args, directory, user, variables) {
             Ok(child) => return Ok(child),
             Err(error) => error,
         };
@@ -145,6 +175,17 @@ fn spawn_when_not_busy(
                               build it with CGO_ENABLED=0";
                 return Err(reason.into());
             }
+            // The unprivileged user may not enter the directory.
+            io::ErrorKind::PermissionDenied if directory != Path::new("/") => {
+                directory = Path::new("/")
+            }
+            io::ErrorKind::PermissionDenied => {
+                return Err(format!(
+                    "cannot run: {error}; {} must not be on a file system that is mounted noexec \
+                     (in Docker: --tmpfs /tmp:exec)",
+                    executable.display()
+                ));
+            }
             _ => return Err(format!("cannot run: {error}")),
         }
     }
@@ -154,6 +195,8 @@ fn spawn_when_not_busy(
 /// allowed to enter its directory.
 fn spawn(
     executable: &Path,
+    args: &[String],
+    directory: &Path,
     user: Option<(u32, u32)>,
     variables: &BTreeMap<String, String>,
 ) -> io::Result<Child> {
@@ -161,9 +204,10 @@ fn spawn(
     command
         .arg0(executable)
         .arg("-dump")
+        .args(args)
         .env_clear()
         .envs(variables)
-        .current_dir("/")
+        .current_dir(directory)
         .process_group(0);
     command
         .stdin(File::open(executable)?)

@@ -3,46 +3,34 @@
 //! go-pdk is Kong's library for plugins in Go. An executable that is built with it prints the
 //! plugin's name, version and schema when it is run with `-dump`. That output is the *dump*.
 //!
-//! 1. Collect the executables that were built with go-pdk, and kctl-dump.json and kctl.toml.
-//! 2. Group the executables by plugin, and choose one plugin.
+//! 1. Collect the executables that were built with go-pdk, and kctl's own files.
+//! 2. Group the executables by plugin, and choose one plugin and its data files.
 //! 3. Get its [`Dump`], from a file or by running the executable. The dump names the plugin.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Permissions};
-use std::io::{self, Read as _};
+use std::fs::{self, Permissions};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP_FILE};
+use kctl_shared::spec::{Architecture, DUMP_FILE, SERVER_FILE};
 
-use super::format::{Format, HEAD_LEN};
-use super::{Dump, check_size_limit};
-use crate::archive::{self, read_error};
+use super::data::{DataFiles, data_path};
+use super::file_name::stem;
+use super::source::GoFiles;
+use super::{Dump, ServerOptions};
 use crate::artifact::full_path;
 use crate::error::{packing_error, parse_plugin_name, quote_name, quote_names};
-use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_UNPACKED};
-use crate::tree::{Body, Node, Tree};
+use crate::format::Format;
+use crate::source::MAX_LEFT_OUT;
 use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, Package, path};
 
-/// The name of a command-line flag that every executable of go-pdk contains. Programs in a
-/// directory that lack these bytes are ignored, and so never run.
-const GO_PDK_MARKER: &[u8] = b"kong-prefix";
-/// Words that describe the platform in a file name such as `my-auth_1.2.0_linux_x86_64`.
-const PLATFORM_WORDS: [&str; 6] = ["linux", "amd64", "x86", "64", "arm64", "aarch64"];
-
-/// The files of a directory or archive that matter for a plugin in Go, by their paths within it.
-#[derive(Debug, Default)]
-struct GoFiles {
-    /// Executables for any system, and kctl's own files.
-    files: BTreeMap<String, Vec<u8>>,
-    /// Directories with Go sources.
-    source_dirs: BTreeSet<String>,
-    /// How many directory entries were visited. Those beyond [`MAX_ENTRIES`] are ignored.
-    entry_count: usize,
-}
+/// How to replace a plugin that is built in an old form.
+const REBUILD_HINT: &str = "build it as an executable with go-pdk 0.7 or later, whose main calls \
+                            server.StartServer: go get github.com/Kong/go-pdk@latest";
 
 /// The builds of one plugin.
 struct PluginBuilds {
@@ -53,16 +41,19 @@ struct PluginBuilds {
 }
 
 /// Packs the plugin in Go at `path`; `None` if nothing there looks like one. Runs the executable
-/// for this machine with `-dump`, unless the source has that output as a file.
+/// for this machine with `-dump`, unless the source has that output as a file. `other_builds`
+/// are further sources of the same plugin, for other architectures.
 ///
 /// # Errors
 /// `NO_PLUGIN_FOUND` for sources and for other programs, `ARCHITECTURE_MISSING`,
 /// `MULTIPLE_PLUGINS`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `ARCHIVE_TOO_LARGE`, and those of an
 /// invalid name.
-pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>, Fault> {
-    let mut go_files = GoFiles::read(path)?;
-    let dump_file = go_files.take_file(DUMP_FILE);
-    let declaration = go_files.take_file(DECLARATION_FILE);
+pub fn load(
+    path: &Path,
+    other_builds: &[PathBuf],
+    options: &LoadOptions,
+) -> Result<Option<LoadedPackage>, Fault> {
+    let mut go_files = GoFiles::read(path, other_builds)?;
     let builds = go_files.choose_plugin(options.name.as_ref())?;
     let Some(PluginBuilds { stem, executables }) = builds else {
         return match go_files.explain_missing_executable(path) {
@@ -71,6 +62,16 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
         };
     };
 
+    let dump_file = go_files.take_file(DUMP_FILE, &executables);
+    let declaration = go_files.take_file(DECLARATION_FILE, &executables);
+    let server_file = go_files.take_file(SERVER_FILE, &executables);
+    let mut server = ServerOptions::parse(&server_file.unwrap_or_default())?;
+    if let Some(args) = &options.server_args {
+        server.override_args(args.clone());
+    }
+    let data = go_files.choose_data(&executables, &server)?;
+    server.files = data.packed.keys().cloned().collect();
+
     let dump = match dump_file {
         Some(text) => parse_dump_file(&text)?,
         None => {
@@ -78,7 +79,7 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
                 Some(name) => name.clone(),
                 None => parse_plugin_name(&stem)?,
             };
-            run_dump(&name, &executables, &go_files)?
+            run_dump(&name, &executables, &go_files, &data, server.args())?
         }
     };
     let plugin = parse_plugin_name(dump.name())?;
@@ -92,6 +93,11 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     let mut origins = Vec::new();
     files.extend(declaration.map(|bytes| (DECLARATION_FILE.to_owned(), bytes)));
     for (architecture, origin) in executables {
+        files.extend(
+            data.packed
+                .iter()
+                .map(|(file, bytes)| (data_path(architecture, file), bytes.clone())),
+        );
         let path_in_release = architecture.executable(&plugin);
         files.push((
             path_in_release.clone(),
@@ -99,13 +105,49 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
         ));
         origins.push((full_path(&plugin, &path_in_release), origin));
     }
-    let package = Package::new(plugin, files)?;
+    let package = Package {
+        left_out: data.left_out.into_iter().take(MAX_LEFT_OUT).collect(),
+        ..server.apply(Package::new(plugin, files)?)?
+    };
     // Rejects an invalid kctl.toml.
     package.nginx_settings()?;
     Ok(Some(LoadedPackage {
         origins,
         ..package.into()
     }))
+}
+
+/// The plugins that have an executable for Linux at `path`. It runs none of them.
+pub fn list_plugins(path: &Path) -> BTreeSet<String> {
+    let go_files = GoFiles::read(path, &[]).unwrap_or_default();
+    go_files
+        .group_by_plugin()
+        .into_keys()
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The error for a source with a plugin in the form of Kong 2.0.
+pub fn find_old_form(path: &Path) -> Option<Fault> {
+    GoFiles::read(path, &[]).ok()?.explain_shared_object()
+}
+
+/// The priority that a package's executable states with these variables; `None` if it does not run.
+pub fn query_priority(package: &Package, variables: &BTreeMap<String, String>) -> Option<i32> {
+    let architecture = Architecture::native()?;
+    let executable = package.file(&architecture.executable(&package.plugin))?;
+    let options = ServerOptions::of(package);
+    let mut data = DataFiles::default();
+    for file in &options.files {
+        data.packed.insert(
+            file.clone(),
+            package.file(&data_path(architecture, file))?.to_vec(),
+        );
+    }
+    let (_dir, file) = write_temporary_executable(&package.plugin, executable, &data).ok()?;
+    Dump::query(&file, options.args(), None, variables)
+        .ok()?
+        .priority()
 }
 
 fn parse_dump_file(text: &[u8]) -> Result<Dump, Fault> {
@@ -115,121 +157,9 @@ fn parse_dump_file(text: &[u8]) -> Result<Dump, Fault> {
     })
 }
 
-/// Whether the file is a program or one of kctl's own files. `head` has its first bytes.
-pub fn is_relevant_file(path: &str, head: &[u8]) -> bool {
-    let name = path::file_name(path);
-    let is_program = Format::of(head).is_some() && !path::is_native_library(path);
-    !path::is_hidden(path) && (is_program || name == DUMP_FILE || name == DECLARATION_FILE)
-}
-
 impl GoFiles {
-    fn read(path: &Path) -> Result<Self, Fault> {
-        let mut go_files = Self::default();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if path.is_dir() {
-            go_files.walk(path, "")?;
-        } else if path.is_file() {
-            go_files.add_file_if_relevant(path, &name)?;
-            let was_added = go_files.files.contains_key(&*name);
-            if was_added {
-                // The user named this program, so skip the search for `GO_PDK_MARKER` below. A
-                // compressed executable would hide it.
-                return Ok(go_files);
-            }
-            go_files.add_archive(path);
-        }
-
-        let is_kctl_file =
-            |path: &str| [DUMP_FILE, DECLARATION_FILE].contains(&path::file_name(path));
-        go_files.files.retain(|path, bytes| {
-            is_kctl_file(path) || memchr::memmem::find(bytes, GO_PDK_MARKER).is_some()
-        });
-        Ok(go_files)
-    }
-
-    fn walk(&mut self, dir: &Path, prefix: &str) -> Result<(), Fault> {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            self.entry_count += 1;
-            if name.starts_with('.') || name == "vendor" || self.entry_count > MAX_ENTRIES {
-                continue;
-            }
-
-            // Links to directories are not followed.
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                self.walk(&entry.path(), &format!("{prefix}{name}/"))?;
-            } else if entry.path().is_file() {
-                self.add_file_if_relevant(&entry.path(), &format!("{prefix}{name}"))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn add_file_if_relevant(&mut self, real_path: &Path, path: &str) -> Result<(), Fault> {
-        let to_fault = |error: io::Error| read_error(&error, path);
-        self.record_source_dir(path);
-        let Ok(file) = File::open(real_path) else {
-            return Ok(());
-        };
-        let mut bytes = Vec::new();
-        (&file)
-            .take(HEAD_LEN as u64)
-            .read_to_end(&mut bytes)
-            .map_err(to_fault)?;
-        if !is_relevant_file(path, &bytes) {
-            return Ok(());
-        }
-
-        check_size_limit(
-            path,
-            file.metadata().map_err(to_fault)?.len(),
-            MAX_EXECUTABLE,
-        )?;
-        file.take(MAX_EXECUTABLE)
-            .read_to_end(&mut bytes)
-            .map_err(to_fault)?;
-        self.files.insert(path.to_owned(), bytes);
-        Ok(())
-    }
-
-    /// Adds the files of an archive. Ignores errors: kctl has first tried to read the same archive
-    /// as a plugin in Lua, which reports them.
-    fn add_archive(&mut self, path: &Path) {
-        let mut tree = Tree::for_executables();
-        let mut unpack_budget = MAX_ARTIFACT + MAX_UNPACKED;
-        if !File::open(path)
-            .is_ok_and(|file| archive::read(file, &mut tree, &mut unpack_budget).is_ok())
-        {
-            return;
-        }
-        for (path, node) in tree.nodes {
-            self.record_source_dir(&path);
-            if let Node::File(Body::Kept(bytes)) = node {
-                self.files.insert(path, bytes);
-            }
-        }
-    }
-
-    fn record_source_dir(&mut self, path: &str) {
-        if path.ends_with(".go") && !path.contains("vendor/") {
-            self.source_dirs
-                .insert(path.rsplit_once('/').map_or("", |(dir, _)| dir).to_owned());
-        }
-    }
-
-    /// Removes and returns the file of this name that is nearest to the root.
-    fn take_file(&mut self, name: &str) -> Option<Vec<u8>> {
-        let paths = self
-            .files
-            .keys()
-            .filter(|path| path::file_name(path) == name);
-        let topmost = paths.min_by_key(|path| path::parts(path).count())?.clone();
-        self.files.remove(&topmost)
-    }
-
-    /// Chooses the plugin called `name`, or else the only one. Returns `None` if there is no
-    /// executable for Linux.
-    fn choose_plugin(&self, name: Option<&PluginName>) -> Result<Option<PluginBuilds>, Fault> {
+    /// The paths of the executables for Linux, by plugin.
+    fn group_by_plugin(&self) -> BTreeMap<&str, Vec<(Architecture, &String)>> {
         let mut plugins: BTreeMap<&str, Vec<(Architecture, &String)>> = BTreeMap::new();
         for (path, bytes) in &self.files {
             if let Some(Format::Linux(architecture)) = Format::of(bytes) {
@@ -240,6 +170,66 @@ impl GoFiles {
             }
         }
 
+        plugins
+    }
+
+    /// Removes and returns the file of this name that is nearest to the root. Among several plugins,
+    /// it must be the nearest one above the plugin's `executables`.
+    fn take_file(
+        &mut self,
+        name: &str,
+        executables: &BTreeMap<Architecture, String>,
+    ) -> Option<Vec<u8>> {
+        let paths = self
+            .files
+            .keys()
+            .filter(|path| path::file_name(path) == name);
+        let depth = |path: &&String| path::parts(path).count();
+        let is_above = |path: &&String| {
+            executables
+                .values()
+                .any(|executable| executable.starts_with(path.trim_end_matches(name)))
+        };
+        let found = if self.group_by_plugin().len() > 1 {
+            paths.filter(is_above).max_by_key(depth)
+        } else {
+            paths.min_by_key(depth)
+        };
+        let path = found?.clone();
+        self.files.remove(&path)
+    }
+
+    /// All executables get the same data files, from beside any of them.
+    fn choose_data(
+        &self,
+        executables: &BTreeMap<Architecture, String>,
+        options: &ServerOptions,
+    ) -> Result<DataFiles, Fault> {
+        let mut all = DataFiles::default();
+        let mut left_out_by_all: Option<BTreeSet<String>> = None;
+        for executable in executables.values() {
+            let dir = Path::new(executable).parent().unwrap_or(Path::new(""));
+            let data = DataFiles::choose(&self.others, &self.files[executable], dir, options)?;
+            all.packed.extend(data.packed);
+            left_out_by_all =
+                Some(left_out_by_all.as_ref().unwrap_or(&data.left_out) & &data.left_out);
+        }
+        all.left_out = left_out_by_all.unwrap_or_default();
+        Ok(all)
+    }
+
+    fn explain_shared_object(&self) -> Option<Fault> {
+        let message = format!(
+            "{} is a plugin in Go in the form of Kong 2.0, a shared object for go-pluginserver",
+            quote_name(self.shared_object.as_ref()?)
+        );
+        Some(Fault::new(Code::NO_PLUGIN_FOUND, message).hint(REBUILD_HINT))
+    }
+
+    /// Chooses the plugin called `name`, or else the only one. Returns `None` if there is no
+    /// executable for Linux.
+    fn choose_plugin(&self, name: Option<&PluginName>) -> Result<Option<PluginBuilds>, Fault> {
+        let mut plugins = self.group_by_plugin();
         let chosen = name.and_then(|name| plugins.remove_entry(name.as_str()));
         if chosen.is_none() && plugins.len() > 1 {
             let message = format!(
@@ -275,6 +265,9 @@ impl GoFiles {
     /// Builds the error for a source that has only builds for other systems, or only Go code. Its
     /// hint says how to build for Linux. Returns `None` if the source has neither.
     fn explain_missing_executable(&self, path: &Path) -> Option<Fault> {
+        if let Some(error) = self.explain_shared_object() {
+            return Some(error);
+        }
         let foreign = self
             .files
             .iter()
@@ -289,7 +282,7 @@ impl GoFiles {
             );
         }
 
-        if self.source_dirs.is_empty() {
+        if !self.has_go_sources() && path.extension().is_none_or(|end| end != "go") {
             return None;
         }
         let real_path = fs::canonicalize(path).ok()?;
@@ -316,40 +309,19 @@ fn build_hint(name: &str) -> String {
     )
 }
 
-/// The name of a file without the version and the platform at its end, as in
-/// `my-auth_1.2.0_linux_amd64`.
-pub(super) fn stem(path: &str) -> &str {
-    let name = path::file_name(path);
-    let cut = name
-        .match_indices(['-', '_', '.'])
-        .find(|(at, _)| is_build_suffix(&name[at + 1..]));
-    cut.map_or(name, |(at, _)| &name[..at])
-}
-
-/// Whether the text has only versions and names of platforms.
-fn is_build_suffix(suffix: &str) -> bool {
-    // `64` counts in `x86_64`, but not alone, as in `base-64`.
-    suffix != "64"
-        && suffix.split(['-', '_']).all(|word| {
-            is_version(word) || word.split('.').all(|part| PLATFORM_WORDS.contains(&part))
-        })
-}
-
-fn is_version(word: &str) -> bool {
-    let numbers = word.strip_prefix('v').unwrap_or(word);
-    numbers.contains('.')
-        && numbers
-            .split('.')
-            .all(|number| number.parse::<u32>().is_ok())
-}
-
 /// The file is deleted when the returned directory is dropped.
 fn write_temporary_executable(
     name: &PluginName,
     bytes: &[u8],
+    data: &DataFiles,
 ) -> io::Result<(tempfile::TempDir, PathBuf)> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join(name.as_str());
+    for (path, content) in &data.packed {
+        let data_file = dir.path().join(path);
+        fs::create_dir_all(data_file.parent().unwrap_or(dir.path()))?;
+        fs::write(data_file, content)?;
+    }
     fs::write(&file, bytes)?;
     fs::set_permissions(&file, Permissions::from_mode(0o755))?;
     Ok((dir, file))
@@ -361,6 +333,8 @@ fn run_dump(
     name: &PluginName,
     executables: &BTreeMap<Architecture, String>,
     go_files: &GoFiles,
+    data: &DataFiles,
+    args: &[String],
 ) -> Result<Dump, Fault> {
     let manual_hint =
         format!("put it into a directory, with the output of its -dump as {DUMP_FILE}");
@@ -382,21 +356,21 @@ fn run_dump(
     };
 
     let (_dir, file) =
-        write_temporary_executable(name, &go_files.files[path]).map_err(|error| {
+        write_temporary_executable(name, &go_files.files[path], data).map_err(|error| {
             packing_error(
                 Code::IO,
                 format!("cannot copy {}: {error}", quote_name(path)),
             )
         })?;
 
-    Dump::query(&file, None, &BTreeMap::new()).map_err(|why| {
+    Dump::query(&file, args, None, &BTreeMap::new()).map_err(|why| {
         Fault::new(
             Code::NO_PLUGIN_FOUND,
             format!("{} with -dump {why}", quote_name(path)),
         )
         .hint(format!(
-            "build it with go-pdk's server.StartServer. kctl runs it in TMPDIR, \
-             without variables and not as root; if it needs more, {manual_hint}"
+            "{REBUILD_HINT}. kctl runs it in TMPDIR, without variables and not as root; \
+             if it needs more, {manual_hint}"
         ))
     })
 }

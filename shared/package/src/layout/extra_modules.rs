@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
 
-use super::search::Search;
+use super::search::{Search, join};
 use super::{ENTRY_POINTS, Files, Listing, plugin_of_entry_point};
 use crate::lua::Scan;
 use crate::path;
 use crate::rockspec::Rockspec;
 use crate::tree::{Body, Node, Tree};
-use crate::{check, extras};
+use crate::{check, extras, published};
 
 /// The sources to search. The *tree* is the user's directory or archive in memory. The contents of
 /// the plugin's own files have been moved from there to `files`.
@@ -30,6 +30,8 @@ pub(super) struct Source<'a> {
     pub files: &'a Files,
     /// The path before `kong/plugins/NAME` in the tree, with its slash; `None` in other layouts.
     pub root: Option<&'a str>,
+    /// The directory around the plugin's folder. Images copy it to `kong/plugins`.
+    pub plugins_dir: &'a str,
 }
 
 #[derive(Clone, Debug)]
@@ -61,7 +63,7 @@ pub(super) fn find(source: &Source<'_>, search: &Search, spec: Option<&Rockspec>
             continue;
         }
         // A required module is kept even if it is invalid, so that packing fails with its error.
-        if required.contains(&path) || check::check_extra_module(&path, file.bytes).is_ok() {
+        if required.contains(&path) || check::check_installed_file(&path, file.bytes).is_ok() {
             packable.push(ExtraModule {
                 path,
                 tree_path: file.tree_path,
@@ -105,16 +107,20 @@ impl<'t> Source<'t> {
     fn find_declared(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
         let mut modules = Candidates::new();
         if self.tree.is_built_rock() {
-            for path in self.tree.nodes.keys().filter(|path| path.ends_with(".lua")) {
-                if let Some(module) = path.strip_prefix("lua/")
-                    && let Some(file) = self.file(path.clone())
+            for (module, tree_path) in published::list_built_rock(self.tree) {
+                if path::module_stem(&module).is_some()
+                    && let Some(file) = self.file(tree_path)
                 {
-                    modules.insert(module.to_owned(), file);
+                    modules.insert(module, file);
                 }
             }
         } else if let Some(spec) = spec {
             let bases = search.base_dirs(self.tree, spec);
-            for (module, source) in spec.installed_modules() {
+            let libraries = spec
+                .libraries
+                .iter()
+                .map(|(path, file)| (path.clone(), file.as_str()));
+            for (module, source) in spec.installed_modules().chain(libraries) {
                 if let Some(file) = bases
                     .iter()
                     .find_map(|base| self.file(spec.resolve_path(base, source)?))
@@ -152,6 +158,7 @@ impl<'t> Source<'t> {
             for module in Scan::of(source).modules() {
                 if let Some(path) = self.find_or_add_module(module, candidates)
                     && required.insert(path.clone())
+                    && path.ends_with(".lua")
                 {
                     unscanned.push(candidates[&path].bytes);
                 }
@@ -164,7 +171,11 @@ impl<'t> Source<'t> {
     /// `candidates`.
     fn find_or_add_module(&self, module: &str, candidates: &mut Candidates<'t>) -> Option<String> {
         let path = module.replace('.', "/");
-        for path in [format!("{path}.lua"), format!("{path}/init.lua")] {
+        for path in [
+            format!("{path}.lua"),
+            format!("{path}/init.lua"),
+            format!("{path}.so"),
+        ] {
             if candidates.contains_key(&path) {
                 return Some(path);
             }
@@ -178,25 +189,27 @@ impl<'t> Source<'t> {
 
     /// Finds a required file beside `kong/plugins`, unless it is hidden, a test or a plugin's.
     fn find_in_lua_root(&self, file: &str) -> Option<TreeFile<'t>> {
-        let root = self.root?;
         // A plugin's modules are installed with that plugin.
-        if path::split_at_lua_root(file).is_some_and(|place| self.is_plugin(root, place.name)) {
+        if path::split_at_lua_root(file).is_some_and(|place| self.is_plugin(place.name)) {
             return None;
         }
         let is_normalized = path::normalize(file.as_bytes()).is_ok_and(|path| path == file);
         if !is_normalized || path::is_hidden(file) || path::is_ignored_module(file) {
             return None;
         }
-        self.file(format!("{root}{file}"))
+        match file.strip_prefix("kong/plugins/") {
+            Some(rest) => self.file(join(self.plugins_dir, rest)),
+            None => self.file(format!("{}{file}", self.root?)),
+        }
     }
 
     /// Whether `kong/plugins/NAME` is a plugin, and not just a folder of shared modules.
-    fn is_plugin(&self, root: &str, name: &str) -> bool {
+    fn is_plugin(&self, name: &str) -> bool {
         name == self.plugin.as_str()
             || ENTRY_POINTS.iter().any(|file| {
                 self.tree
                     .nodes
-                    .contains_key(&format!("{root}kong/plugins/{name}/{file}"))
+                    .contains_key(&join(self.plugins_dir, &format!("{name}/{file}")))
             })
     }
 }

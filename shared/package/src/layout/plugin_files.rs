@@ -55,6 +55,9 @@ pub(super) fn list_sources(
                 None => find_rockspec(rockspecs, name, &base_dir)?,
             };
             let mut list = list_all_files(tree, folder);
+            if tree.is_built_rock() {
+                list.extend(list_all_files(tree, &format!("lib/kong/plugins/{name}")));
+            }
             if let Some(spec) = rockspec {
                 add_listed_files(tree, search, spec, name, &mut list)?;
             }
@@ -288,10 +291,10 @@ fn add_unlisted_lua(
         .collect();
 
     for (installed_path, tree_path) in list_code_files(tree, folder) {
-        let is_lua_or_declaration =
-            installed_path.ends_with(".lua") || installed_path == DECLARATION_FILE;
+        let is_module_or_declaration =
+            path::module_stem(&installed_path).is_some() || installed_path == DECLARATION_FILE;
         let is_listed = listed_sources.contains(&tree_path) || has_file(list, &installed_path);
-        if !is_lua_or_declaration || is_listed {
+        if !is_module_or_declaration || is_listed {
             continue;
         }
         if search.is_searchable(&tree_path) && !is_in_nested_plugin(tree, folder, &installed_path) {

@@ -123,6 +123,7 @@ fn read_long_string(source: &[u8]) -> Option<(String, usize)> {
 fn decode_escape(source: &[u8]) -> Option<(u8, usize)> {
     match *source.first()? {
         b'n' => Some((b'\n', 1)),
+        b'\r' if source.get(1) == Some(&b'\n') => Some((b'\n', 2)),
         b't' => Some((b'\t', 1)),
         b'r' => Some((b'\r', 1)),
         // Up to three decimal digits give the value of one byte.
@@ -149,6 +150,10 @@ fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
         at += 1;
         match b {
             b'\n' => return (Some(Token::Other), at),
+            // `\z` skips white space, including line breaks.
+            b'\\' if source.get(at) == Some(&b'z') => {
+                at += 1 + count_while(&source[at + 1..], |b| b.is_ascii_whitespace());
+            }
             b'\\' => {
                 let Some((byte, len)) = decode_escape(&source[at..]) else {
                     break;

@@ -111,6 +111,19 @@ fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
 
     let file = match files.as_slice() {
         [file] if file.ends_with(".lua") => *file,
+        [file] if file.ends_with(".so") => {
+            // LuaRocks takes only the directory from the key.
+            let key = match key {
+                Key::Name(name) => name.replace('.', "/"),
+                Key::Index(_) => String::new(),
+            };
+            let folder = key.strip_suffix(path::file_name(&key)).unwrap_or_default();
+            spec.libraries.push((
+                format!("{folder}{}", path::file_name(file)),
+                (*file).to_owned(),
+            ));
+            return;
+        }
         // No Lua module: the sources of a C module, or data.
         files => {
             if let Key::Name(name) = key

@@ -17,7 +17,7 @@ use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Grant, KongFacts, KongState, Runtime};
+use kctl_shared::spec::{Grant, KongFacts, KongState, Runtime, SERVER_FILE};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -403,6 +403,16 @@ impl Release {
             .chain(&self.extras)
             .map(|file| file.size)
             .sum()
+    }
+
+    /// A file that members and agents below feature level 5 reject in an artifact.
+    pub fn find_file_of_level_five(&self) -> Option<&str> {
+        let server_options = self
+            .files
+            .iter()
+            .find(|file| file.path == SERVER_FILE && !self.runtime().is_lua());
+        let library = self.extras.iter().find(|file| !file.path.ends_with(".lua"));
+        server_options.or(library).map(|file| file.path.as_str())
     }
 
     pub fn runtime(&self) -> Runtime {

@@ -1,4 +1,4 @@
-//! Tells from its first bytes which system an executable is built for.
+//! Tells from its first bytes which system an executable or a library is built for.
 
 use kctl_shared::spec::Architecture;
 

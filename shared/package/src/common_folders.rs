@@ -1,0 +1,117 @@
+//! Reads *common folders*: folders of modules beside the folders of plugins, such as
+//! `plugins/common` beside `plugins/auth`. Images copy all of them to `kong/plugins`, so the
+//! plugins require `kong.plugins.common.…`.
+
+use std::fs;
+use std::path::Path;
+
+use kctl_shared::fault::Fault;
+
+use crate::layout::{ChosenPlugin, ENTRY_POINTS, ExtraModule, too_large};
+use crate::limits::{MAX_FILE_BYTES, MAX_TOTAL_BYTES};
+use crate::lua::Scan;
+use crate::tree::{Body, Node, Tree};
+use crate::{directory, extras, path};
+
+/// Adds the modules that the plugin requires from beside `dir`, if that is the plugin's own folder.
+pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
+    let Some(plugins_dir) = dir.parent().filter(|_| is_plugin_folder(dir)) else {
+        return;
+    };
+    let lua_files = chosen
+        .files
+        .iter()
+        .filter(|(path, _)| path.ends_with(".lua"));
+    let mut pending: Vec<String> = lua_files
+        .flat_map(|(_, source)| list_required(source))
+        .collect();
+
+    let mut bytes_read = 0;
+    while let Some(relative) = pending.pop()
+        && bytes_read <= MAX_TOTAL_BYTES
+    {
+        let path = format!("kong/plugins/{relative}");
+        let is_known = chosen
+            .extra_modules
+            .iter()
+            .any(|module| module.path == path);
+        if is_known || extras::check_module_path(&chosen.plugin, &path).is_err() {
+            continue;
+        }
+        if let Some(bytes) = read_module(plugins_dir, &relative) {
+            bytes_read += bytes.len() as u64;
+            pending.extend(list_required(&bytes));
+            let tree_path = if plugins_dir.ends_with("kong/plugins") {
+                path.clone()
+            } else {
+                format!("../{relative}")
+            };
+            chosen.extra_modules.push(ExtraModule {
+                path,
+                tree_path,
+                bytes,
+            });
+        }
+    }
+}
+
+/// The files below `kong/plugins` that the `require` calls of `source` may load.
+fn list_required(source: &[u8]) -> Vec<String> {
+    let mut files = Vec::new();
+    for module in Scan::of(source).modules() {
+        if let Some(stem) = module.replace('.', "/").strip_prefix("kong/plugins/") {
+            files.extend([format!("{stem}.lua"), format!("{stem}/init.lua")]);
+        }
+    }
+    files
+}
+
+/// `None` unless it is a plain file inside `plugins_dir` that belongs to no plugin.
+fn read_module(plugins_dir: &Path, relative: &str) -> Option<Vec<u8>> {
+    let folder = plugins_dir.join(path::parts(relative).next()?);
+    let file = fs::canonicalize(plugins_dir.join(relative)).ok()?;
+    let metadata = file.metadata().ok()?;
+    let is_usable =
+        file.starts_with(plugins_dir) && metadata.is_file() && metadata.len() <= MAX_FILE_BYTES;
+    if !is_usable || is_plugin_folder(&folder) {
+        return None;
+    }
+    fs::read(file).ok()
+}
+
+fn is_plugin_folder(dir: &Path) -> bool {
+    ENTRY_POINTS.iter().any(|file| dir.join(file).is_file())
+}
+
+/// All Lua files of a common folder that the user has named, by their paths below a Lua root. Any
+/// other source has none.
+pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault> {
+    let dir = fs::canonicalize(source).unwrap_or_default();
+    let is_among_plugins = dir
+        .parent()
+        .is_some_and(|parent| parent.to_string_lossy().ends_with("plugins"));
+    if !is_among_plugins || !dir.is_dir() || is_plugin_folder(&dir) {
+        return Ok(Vec::new());
+    }
+
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let mut tree = Tree::new();
+    let prefix = directory::read(&dir, &mut tree)?;
+    let mut modules = Vec::new();
+    for (tree_path, node) in tree.nodes {
+        let relative = tree_path
+            .strip_prefix(&format!("{prefix}/"))
+            .unwrap_or(&tree_path);
+        if !relative.ends_with(".lua") || path::is_in_ignored_dir(relative) {
+            continue;
+        }
+        match node {
+            Node::File(Body::Kept(bytes)) => {
+                modules.push((format!("kong/plugins/{name}/{relative}"), bytes));
+            }
+            Node::File(Body::OverLimit(size)) => return Err(too_large(&tree_path, size)),
+            _ => {}
+        }
+    }
+    Ok(modules)
+}

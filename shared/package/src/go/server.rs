@@ -1,0 +1,156 @@
+//! `kctl-server.toml`: how the server of a release in Go runs.
+//!
+//! It is not a part of kctl.toml, because older agents must reject such a release. They would
+//! otherwise run it without its arguments.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::spec::{DUMP_FILE, SERVER_FILE};
+use serde::Deserialize;
+
+use super::Dump;
+use crate::Package;
+
+/// The flags of go-pdk with which a server would not listen on kctl's socket.
+const RESERVED_FLAGS: [&str; 2] = ["kong-prefix", "dump"];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServerOptions {
+    pub args: Option<Vec<String>>,
+    /// Replaces the priority that the executable states.
+    pub priority: Option<i32>,
+    /// Data files and folders, relative to the executable. Packing adds those that it finds.
+    #[serde(default)]
+    pub files: Vec<String>,
+    /// The arguments are not from the sources, so an upgrade inherits them.
+    #[serde(default)]
+    keep_args: bool,
+    /// Likewise for the priority.
+    #[serde(default)]
+    keep_priority: bool,
+}
+
+impl ServerOptions {
+    pub fn of(package: &Package) -> Self {
+        // A package in Go has only a valid file.
+        let options = package
+            .file(SERVER_FILE)
+            .and_then(|text| Self::parse(text).ok());
+        options.unwrap_or_default()
+    }
+
+    /// Reads the options of the release that is placed in `dir`.
+    ///
+    /// # Errors
+    /// The file exists, but is unreadable or invalid.
+    pub fn read(dir: &Path) -> io::Result<Self> {
+        match fs::read(dir.join(SERVER_FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            text => Self::parse(&text?).map_err(|fault| io::Error::other(fault.message)),
+        }
+    }
+
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, Fault> {
+        let options: Self = toml::from_slice(bytes).map_err(|error| {
+            Fault::new(
+                Code::DECLARATION_INVALID,
+                format!("{SERVER_FILE}: {}", error.message()),
+            )
+            .hint(
+                r#"its lines look like: args = ["-mode", "on"], priority = 900, files = ["data"]"#,
+            )
+        })?;
+        let is_reserved = |arg: &str| {
+            let flag = arg
+                .trim_start_matches('-')
+                .split('=')
+                .next()
+                .unwrap_or_default();
+            arg.starts_with('-') && RESERVED_FLAGS.contains(&flag)
+        };
+        match options
+            .args()
+            .iter()
+            .find(|arg| is_reserved(arg) || arg.contains('\0'))
+        {
+            Some(arg) => {
+                let message = format!("{arg:?} cannot be an argument of the server");
+                Err(Fault::new(Code::DECLARATION_INVALID, message)
+                    .hint("leave it out; kctl chooses the socket"))
+            }
+            None => Ok(options),
+        }
+    }
+
+    pub fn args(&self) -> &[String] {
+        self.args.as_deref().unwrap_or_default()
+    }
+
+    /// Sets arguments that an upgrade inherits.
+    pub fn override_args(&mut self, args: Vec<String>) {
+        self.args = Some(args);
+        self.keep_args = true;
+    }
+
+    /// Sets a priority that an upgrade inherits.
+    pub fn override_priority(&mut self, priority: i32) {
+        self.priority = Some(priority);
+        self.keep_priority = true;
+    }
+
+    /// Fills the unset options with the overrides of the `installed` release.
+    pub fn inherit(&mut self, installed: &Self) {
+        if self.args.is_none() && installed.keep_args && !installed.args().is_empty() {
+            self.override_args(installed.args().to_vec());
+        }
+        if self.priority.is_none()
+            && installed.keep_priority
+            && let Some(priority) = installed.priority
+        {
+            self.override_priority(priority);
+        }
+    }
+
+    /// Gives a package in Go these options.
+    ///
+    /// # Errors
+    /// `DECLARATION_INVALID`.
+    pub fn apply(&self, mut package: Package) -> Result<Package, Fault> {
+        if *self == Self::of(&package) {
+            return Ok(package);
+        }
+        if let Some(priority) = self.priority
+            && let Some(dump) = Dump::of(&package)
+        {
+            package = package.with_file(DUMP_FILE, dump.with_priority(priority).to_bytes())?;
+        }
+        package.with_file(SERVER_FILE, self.to_toml().into_bytes())
+    }
+
+    /// The digest covers this text, so it must not depend on a library's style. TOML reads the
+    /// arrays of JSON.
+    fn to_toml(&self) -> String {
+        let mut text = String::new();
+        if let Some(args) = &self.args {
+            text += &format!("args = {}\n", serde_json::json!(args));
+        }
+        if let Some(priority) = self.priority {
+            text += &format!("priority = {priority}\n");
+        }
+        if !self.files.is_empty() {
+            text += &format!("files = {}\n", serde_json::json!(self.files));
+        }
+        if self.keep_args {
+            text += "keep_args = true\n";
+        }
+        if self.keep_priority {
+            text += "keep_priority = true\n";
+        }
+        text
+    }
+}

@@ -1,0 +1,245 @@
+//! Reads the executables, directories and archives from which a plugin in Go is packed.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use memchr::memmem;
+
+use super::{KCTL_FILES, check_size_limit};
+use crate::archive::{self, read_error};
+use crate::error::quote_name;
+use crate::format::{Format, HEAD_LEN};
+use crate::layout::too_large;
+use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_FILE_BYTES, MAX_UNPACKED};
+use crate::path;
+use crate::tree::{Body, Node, Tree, link_in_plugin_error};
+
+/// The name of a command-line flag that every executable of go-pdk contains. Programs in a
+/// directory that lack these bytes are ignored, and so never run.
+const GO_PDK_MARKER: &[u8] = b"kong-prefix";
+/// A part of the symbols that Go's linker writes only with `-buildmode=plugin`.
+const GO_SHARED_OBJECT_MARKER: &[u8] = b"link.pkghash";
+
+/// The one hidden file that programs commonly read.
+const DOTENV: &str = ".env";
+
+/// The files of a source, by their paths within it.
+#[derive(Debug, Default)]
+pub(super) struct GoFiles {
+    /// Executables for any system, and kctl's own files.
+    pub files: BTreeMap<String, Vec<u8>>,
+    pub others: BTreeMap<String, OtherFile>,
+    /// A plugin for go-pluginserver, the form of Kong 2.0.
+    pub shared_object: Option<String>,
+    /// How many directory entries were visited. Those beyond [`MAX_ENTRIES`] are ignored.
+    entry_count: usize,
+}
+
+/// A file that may be data of the plugin.
+#[derive(Debug)]
+pub(super) enum OtherFile {
+    OnDisk(PathBuf),
+    InArchive(Vec<u8>),
+    TooLarge(u64),
+    Link,
+    /// It is hidden or compiled, or lies beside an executable that the user has named alone.
+    Excluded,
+}
+
+impl OtherFile {
+    pub fn read(&self, path: &str) -> Result<Vec<u8>, Fault> {
+        match self {
+            Self::OnDisk(file) => fs::read(file).map_err(|error| read_error(&error, path)),
+            Self::InArchive(bytes) => Ok(bytes.clone()),
+            Self::TooLarge(size) => Err(too_large(path, *size)),
+            Self::Link => Err(link_in_plugin_error(path)),
+            Self::Excluded => {
+                let message = format!("{} cannot be a data file", quote_name(path));
+                Err(Fault::new(Code::PATH_INVALID, message)
+                    .hint("install hidden and compiled files without kctl"))
+            }
+        }
+    }
+}
+
+/// Whether the file is compiled, or one of kctl's own files. `head` has its first bytes.
+pub fn is_relevant_file(path: &str, head: &[u8]) -> bool {
+    !path::is_hidden(path) && (Format::of(head).is_some() || is_kctl_file(path))
+}
+
+fn is_kctl_file(path: &str) -> bool {
+    KCTL_FILES.contains(&path::file_name(path))
+}
+
+impl GoFiles {
+    /// Reads `path`, and further sources with builds of the same plugin. With those, each source
+    /// is a folder of its own.
+    pub fn read(path: &Path, other_builds: &[PathBuf]) -> Result<Self, Fault> {
+        if other_builds.is_empty() {
+            return Self::read_one(path);
+        }
+        let mut all = Self::default();
+        for source in other_builds.iter().map(PathBuf::as_path).chain([path]) {
+            let one = Self::read_one(source)?;
+            let folder = source.to_string_lossy().replace('/', "_");
+            let below = |file: String| format!("{folder}/{file}");
+            all.files.extend(
+                one.files
+                    .into_iter()
+                    .map(|(file, bytes)| (below(file), bytes)),
+            );
+            all.others.extend(
+                one.others
+                    .into_iter()
+                    .map(|(file, content)| (below(file), content)),
+            );
+        }
+        Ok(all)
+    }
+
+    fn read_one(path: &Path) -> Result<Self, Fault> {
+        let mut go_files = Self::default();
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        if path.is_dir() {
+            go_files.walk(path, "")?;
+        } else if path.is_file() {
+            match read_if_relevant(path, &name)? {
+                None => go_files.add_archive(path),
+                Some(bytes) if path::is_native_library(&name) => go_files.add_relevant(name, bytes),
+                // The user named this program, so skip the search for `GO_PDK_MARKER`. A
+                // compressed executable would hide it.
+                Some(bytes) => go_files.add_named_executable(path, name, bytes),
+            }
+        }
+        Ok(go_files)
+    }
+
+    fn add_named_executable(&mut self, path: &Path, name: String, bytes: Vec<u8>) {
+        let neighbours = fs::read_dir(path.with_file_name("."))
+            .into_iter()
+            .flatten()
+            .flatten();
+        for entry in neighbours.take(MAX_ENTRIES) {
+            let neighbour = entry.file_name().to_string_lossy().into_owned();
+            if neighbour != name {
+                let slash = if entry.path().is_dir() { "/" } else { "" };
+                self.others.insert(neighbour + slash, OtherFile::Excluded);
+            }
+        }
+        self.files.insert(name, bytes);
+    }
+
+    fn walk(&mut self, dir: &Path, prefix: &str) -> Result<(), Fault> {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            self.entry_count += 1;
+            if name == DOTENV {
+                self.others
+                    .insert(format!("{prefix}{name}"), OtherFile::Excluded);
+            }
+            if name.starts_with('.') || name == "vendor" || self.entry_count > MAX_ENTRIES {
+                continue;
+            }
+
+            let path = format!("{prefix}{name}");
+            let metadata = entry
+                .metadata()
+                .map_err(|error| read_error(&error, &path))?;
+            // Links to directories are not followed.
+            if metadata.is_dir() {
+                self.walk(&entry.path(), &format!("{path}/"))?;
+            } else if entry.path().is_file()
+                && let Some(bytes) = read_if_relevant(&entry.path(), &path)?
+            {
+                self.add_relevant(path, bytes);
+            } else if metadata.is_symlink() {
+                self.others.insert(path, OtherFile::Link);
+            } else if metadata.len() > MAX_FILE_BYTES {
+                self.others
+                    .insert(path, OtherFile::TooLarge(metadata.len()));
+            } else if metadata.is_file() {
+                self.others.insert(path, OtherFile::OnDisk(entry.path()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the files of an archive. Ignores errors: kctl has first tried to read the same archive
+    /// as a plugin in Lua, which reports them.
+    fn add_archive(&mut self, path: &Path) {
+        let mut tree = Tree::for_executables();
+        let mut unpack_budget = MAX_ARTIFACT + MAX_UNPACKED;
+        if !File::open(path)
+            .is_ok_and(|file| archive::read(file, &mut tree, &mut unpack_budget).is_ok())
+        {
+            return;
+        }
+        for (path, node) in tree.nodes {
+            let other = match node {
+                _ if path::file_name(&path) == DOTENV => OtherFile::Excluded,
+                _ if path::is_hidden(&path) => continue,
+                Node::File(Body::Kept(bytes)) if is_relevant_file(&path, &bytes) => {
+                    self.add_relevant(path, bytes);
+                    continue;
+                }
+                Node::File(Body::Kept(bytes)) => OtherFile::InArchive(bytes),
+                Node::File(Body::OverLimit(size)) => OtherFile::TooLarge(size),
+                Node::Link => OtherFile::Link,
+                Node::Directory | Node::File(Body::Irrelevant) => continue,
+            };
+            self.others.insert(path, other);
+        }
+    }
+
+    fn add_relevant(&mut self, path: String, bytes: Vec<u8>) {
+        let has = |marker: &[u8]| memmem::find(&bytes, marker).is_some();
+        let is_library = path::is_native_library(&path);
+        if is_library && has(GO_SHARED_OBJECT_MARKER) {
+            self.shared_object = Some(path);
+        } else if is_kctl_file(&path) || (!is_library && has(GO_PDK_MARKER)) {
+            self.files.insert(path, bytes);
+        } else {
+            self.others.insert(path, OtherFile::Excluded);
+        }
+    }
+
+    pub fn has_go_sources(&self) -> bool {
+        self.others
+            .keys()
+            .any(|path| path.ends_with(".go") && !path.contains("vendor/"))
+    }
+}
+
+/// The content of a file for which [`is_relevant_file`] holds.
+fn read_if_relevant(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
+    let to_fault = |error: io::Error| read_error(&error, path);
+    let Ok(file) = File::open(real_path) else {
+        return Ok(None);
+    };
+    let mut bytes = Vec::new();
+    (&file)
+        .take(HEAD_LEN as u64)
+        .read_to_end(&mut bytes)
+        .map_err(to_fault)?;
+    if !is_relevant_file(path, &bytes) {
+        return Ok(None);
+    }
+
+    check_size_limit(
+        path,
+        file.metadata().map_err(to_fault)?.len(),
+        MAX_EXECUTABLE,
+    )?;
+    file.take(MAX_EXECUTABLE)
+        .read_to_end(&mut bytes)
+        .map_err(to_fault)?;
+    Ok(Some(bytes))
+}

@@ -7,7 +7,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod directory;
-pub(crate) mod inheritance;
+pub mod inheritance;
 mod isolation;
 mod kong;
 mod listeners;

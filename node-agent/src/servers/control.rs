@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use kctl_package::go::Dump;
+use kctl_package::go::{Dump, ServerOptions};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
 use procfs::process::{Process, all_processes};
@@ -170,22 +170,28 @@ impl Server {
 
     /// Checks that the executable describes itself (`-dump`) as the dump file of its release does.
     fn check_dump(&self, user: &User) -> Result<(), String> {
-        let expected = fs::read(self.files().join(DUMP_FILE))
-            .ok()
-            .and_then(|text| Dump::parse(&text).ok());
-        let dump = Dump::query(
+        let unreadable = |why: String| format!("cannot be compared with the release: {why}");
+        let text = fs::read(self.files().join(DUMP_FILE))
+            .map_err(|error| unreadable(error.to_string()))?;
+        let expected = Dump::parse(&text).map_err(unreadable)?;
+        let options =
+            ServerOptions::read(&self.files()).map_err(|error| unreadable(error.to_string()))?;
+
+        let mut dump = Dump::query(
             &self.executable(),
+            options.args(),
             Some((user.id, user.group)),
             &self.variables(),
         )?;
-        if expected.is_some_and(|expected| expected.plugin() == dump.plugin()) {
+        if let Some(priority) = options.priority {
+            dump = dump.with_priority(priority);
+        }
+        if expected.plugin() == dump.plugin() {
             return Ok(());
         }
         Err(format!(
-            "describes {} {}, and differs from the {DUMP_FILE} of the release; build all \
-             executables from the same sources",
-            dump.name(),
-            dump.version()
+            "differs from the {DUMP_FILE} of the release: {}",
+            describe_difference(&dump, &expected)
         ))
     }
 
@@ -339,6 +345,31 @@ impl Server {
             format!("the server of {} {what}", self.plugin),
         )
     }
+}
+
+/// Says in what a node's dump differs from the release's, and what to do.
+fn describe_difference(found: &Dump, expected: &Dump) -> String {
+    let fields = found.plugin().as_object().into_iter().flatten();
+    let differing: Vec<_> = fields
+        .filter(|(key, value)| expected.plugin()[key] != **value)
+        .collect();
+    let advice = match differing[..] {
+        [(key, priority)] if key == "Priority" => {
+            format!("to run it with the node's priority, add --priority {priority}")
+        }
+        _ => format!(
+            "build all executables from the same sources; if the output depends on variables, \
+              put it beside them as {DUMP_FILE}"
+        ),
+    };
+    let differences = differing.iter().map(|(key, value)| {
+        if value.is_object() {
+            format!("{key} is another one")
+        } else {
+            format!("{key} is {value}, not {}", expected.plugin()[key])
+        }
+    });
+    format!("{}; {advice}", Vec::from_iter(differences).join("; "))
 }
 
 /// Retries starting a program that was just written. A child that another thread has forked may

@@ -27,6 +27,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kctl_package::go::{ServerOptions, working_dir};
 use kctl_shared::spec::DUMP_FILE;
 use rustix::fs::Mode;
 use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process_group};
@@ -250,6 +251,8 @@ fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> 
     command
         .arg(PREFIX_FLAG)
         .arg(server.work_dir())
+        .args(ServerOptions::read(&server.files())?.args())
+        .current_dir(working_dir(program))
         .env("PATH", DEFAULT_PATH)
         .envs(server.variables());
     command

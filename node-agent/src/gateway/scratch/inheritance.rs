@@ -183,10 +183,13 @@ pub fn is_for_plugins(name: &str) -> bool {
     let is_setting = key_of(name).is_some_and(|key| {
         (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_")
     });
+    !is_setting && !belongs_to_process(name)
+}
+
+/// Whether a variable is meant only for the running Kong's own processes, or for kctl.
+pub fn belongs_to_process(name: &str) -> bool {
     // `NGINX` lists the sockets that a new master takes over.
-    let belongs_to_process =
-        matches!(name, "PATH" | "NGINX") || has_prefix_in(name, PROCESS_VARIABLES);
-    !is_setting && !belongs_to_process
+    matches!(name, "PATH" | "NGINX") || has_prefix_in(name, PROCESS_VARIABLES)
 }
 
 fn is_inherited(key: &str) -> bool {

@@ -19,6 +19,11 @@ const MAX_TOTAL_BYTES: u64 = 8 << 20;
 /// The directives of the Kong in `prefix`, in nginx's order. An unreadable file adds none. Each
 /// span refers to the directive's own file.
 pub fn read_all(prefix: &Path) -> Vec<Directive> {
+    read_with(prefix, "")
+}
+
+/// As [`read_all`], as if the main file ended with `appendix`.
+pub fn read_with(prefix: &Path, appendix: &str) -> Vec<Directive> {
     let mut reader = Reader {
         prefix,
         directives: Vec::new(),
@@ -26,6 +31,7 @@ pub fn read_all(prefix: &Path) -> Vec<Directive> {
         bytes_left: MAX_TOTAL_BYTES,
     };
     reader.add_file(&prefix.join(MAIN), &[], 0);
+    reader.add_text(appendix, &[], 0);
     reader.directives
 }
 
@@ -38,7 +44,12 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn add_file(&mut self, path: &Path, context: &[String], depth: usize) {
-        for mut directive in parse(&self.read(path).unwrap_or_default()) {
+        let text = self.read(path).unwrap_or_default();
+        self.add_text(&text, context, depth);
+    }
+
+    fn add_text(&mut self, text: &str, context: &[String], depth: usize) {
+        for mut directive in parse(text) {
             directive.context.splice(..0, context.iter().cloned());
             if directive.name != "include" {
                 self.directives.push(directive);

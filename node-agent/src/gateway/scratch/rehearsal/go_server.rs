@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_package::go::{ServerOptions, working_dir};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -92,10 +93,17 @@ impl GoServer {
         directory: &Path,
         seal: Option<&Seal>,
     ) -> io::Result<Self> {
-        let mut command = user.command(&plugin.executable, directory);
+        let options = ServerOptions::read(&plugin.dump.with_file_name(""))?;
+        let start_dir = if options.files.is_empty() {
+            directory
+        } else {
+            working_dir(&plugin.executable)
+        };
+        let mut command = user.command(&plugin.executable, start_dir);
         command
             .arg(PREFIX_FLAG)
             .arg(directory)
+            .args(options.args())
             .env("PATH", DEFAULT_PATH)
             .envs(&plugin.variables)
             .env("TMPDIR", directory);

@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::identity::workers_user;
 use crate::blocking::run_blocking;
 use crate::gateway::WantedPlugins;
-use crate::gateway::conf::effective::Environment;
+
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::resolve;
@@ -60,12 +60,6 @@ impl Kong {
         let plugin = server.plugin.as_str();
         let conf = NodeConf::parse(edited, dialect.grammar)?;
         let tree = ProcessTree::of(self.prefix());
-        // Run the queries as Kong does: in a shell, with its user and variables.
-        let shell = Cli {
-            bin: "/bin/sh".into(),
-            ..self.cli(tree.as_ref())?
-        };
-
         for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
             let is_managed_by_kctl = settings::is_own(&other.name);
             if is_managed_by_kctl {
@@ -74,15 +68,10 @@ impl Kong {
             let Some(query) = other.query else {
                 continue;
             };
-            let dump = shell
-                .run_in(
-                    &self.working_dir(),
-                    &["-c", &query],
-                    &Environment::new(),
-                    self.limits.command,
-                )
+            let description = self
+                .query_plugin(&query, plugin, tree.as_ref(), self.limits.command)
                 .await?;
-            if dump_has_plugin(&dump.stdout, plugin) {
+            if description.is_some() {
                 let message = format!(
                     "the plugin server `{}` has {plugin} too, and kctl replaces only a server of \
                      go-pdk; give one of them another name",
@@ -92,6 +81,30 @@ impl Kong {
             }
         }
         Ok(())
+    }
+
+    /// Runs the query command of a user's server as Kong does: in a shell, with its user and
+    /// variables. Returns the description of `plugin`, if the server has it.
+    pub(crate) async fn query_plugin(
+        &self,
+        query: &str,
+        plugin: &str,
+        tree: Option<&ProcessTree>,
+        limit: Duration,
+    ) -> Result<Option<Value>, Failure> {
+        let shell = Cli {
+            bin: "/bin/sh".into(),
+            ..self.cli(tree)?
+        };
+        let output = shell
+            .run_in(
+                &self.working_dir(),
+                &["-c", query],
+                &shell.identity.variables,
+                limit,
+            )
+            .await?;
+        Ok(find_in_dump(&output.stdout, plugin))
     }
 
     /// Checks that no Lua module has the plugin's name. Kong would prefer it to the plugin server.
@@ -208,9 +221,12 @@ impl Kong {
     }
 }
 
-/// Whether the output of a server's query command lists `plugin`.
-fn dump_has_plugin(dump: &str, plugin: &str) -> bool {
+/// Finds `plugin` in the output of a server's query command.
+fn find_in_dump(dump: &str, plugin: &str) -> Option<Value> {
     let dump: Value = serde_json::from_str(dump).unwrap_or_default();
     let plugins = dump.get("Plugins").unwrap_or(&dump).as_array();
-    plugins.is_some_and(|plugins| plugins.iter().any(|entry| entry["Name"] == plugin))
+    plugins?
+        .iter()
+        .find(|entry| entry["Name"] == plugin)
+        .cloned()
 }

@@ -3,12 +3,14 @@
 //! They are the same as if Kong's workers started it. While Kong is down, they follow from the
 //! settings of its next start.
 
+use kctl_shared::name::PluginName;
+
 use crate::gateway::conf::effective::variable;
-use crate::gateway::conf::{nginx_conf, rendered};
+use crate::gateway::conf::nginx_conf::includes;
 use crate::gateway::identity::Source;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, start_environment};
-use crate::gateway::scratch::inheritance::is_for_plugins;
+use crate::gateway::scratch::inheritance::belongs_to_process;
 use crate::servers::{Server, User, Variables};
 
 impl Kong {
@@ -70,31 +72,40 @@ impl Kong {
 
     /// The variables that nginx's `env` directives name, and those of the agent's configuration.
     pub(crate) fn server_variables(&self, server: &Server) -> Variables {
-        let setting = self
-            .setting("nginx_main_env")
-            .map(|value| format!("env {value};"));
-        let texts = rendered::read(&self.prefix().join(rendered::MAIN))
-            .into_iter()
-            .chain(setting);
-        let directives = texts.flat_map(|text| nginx_conf::parse(&text));
+        self.pick_server_variables(&server.plugin, &self.visible_variables(server))
+    }
+
+    /// As [`Self::server_variables`], for a master with the `visible` variables.
+    pub(crate) fn pick_server_variables(
+        &self,
+        plugin: &PluginName,
+        visible: &Variables,
+    ) -> Variables {
+        // Before Kong's first start, the prefix has no files yet.
+        let mut settings = String::new();
+        for directive in ["env", "include"] {
+            if let Some(value) = self.setting(&format!("nginx_main_{directive}")) {
+                settings += &format!("{directive} {value};");
+            }
+        }
+        let directives = includes::read_with(self.prefix(), &settings).into_iter();
         let directives =
             directives.filter(|directive| directive.name == "env" && directive.context.is_empty());
 
-        let visible = self.visible_variables(server);
         // `env NAME=VALUE;` sets a variable, and `env NAME;` passes on the master's.
         let with_value = |entry: &str| match entry.split_once('=') {
             Some((name, value)) => Some((name.to_owned(), value.to_owned())),
             None => Some((entry.to_owned(), visible.get(entry)?.clone())),
         };
 
-        let mut variables: Variables = directives
-            .filter_map(|directive| with_value(directive.first()))
-            .collect();
-        variables.retain(|name, _| is_for_plugins(name) || name == "PATH");
+        // nginx always passes TZ.
+        let mut variables = Variables::from_iter(with_value("TZ"));
+        variables.extend(directives.filter_map(|directive| with_value(directive.first())));
+        variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");
         variables.extend(
             self.config
                 .server_env
-                .get(&server.plugin)
+                .get(plugin)
                 .cloned()
                 .unwrap_or_default(),
         );

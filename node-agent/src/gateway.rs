@@ -52,7 +52,8 @@ use kctl_shared::probe::Probe;
 use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
 use kctl_shared::routes::{RouteCounts, RouteKey, RouteSet, RouteWatches};
 use kctl_shared::spec::{
-    Entity, Failure, KongFacts, KongLibraries, LatePlane, PreflightCheck, Purpose, StepWord,
+    Entity, Failure, FoundServer, KongFacts, KongLibraries, LatePlane, PreflightCheck, Purpose,
+    StepWord,
 };
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
@@ -98,6 +99,8 @@ pub struct KongObservation {
     pub enabled_in_cluster: Option<BTreeSet<String>>,
     /// Kong has plugin servers, so some of its plugins have no Lua files.
     pub has_plugin_servers: bool,
+    /// The user's servers that a release in Go can take over.
+    pub found_servers: BTreeMap<PluginName, FoundServer>,
     /// The user's part of `lua_package_path`, entries absolute; `None` when Kong was never
     /// prepared.
     pub lua_path: Option<String>,

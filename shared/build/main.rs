@@ -78,6 +78,7 @@ fn configure_generator() -> tonic_prost_build::Builder {
             "#[serde(default, skip_serializing_if = \"Vec::is_empty\")]",
         );
     for field in [
+        ".kctl.v1.NodeView.architecture",
         ".kctl.v1.NodeView.plugins_setting",
         ".kctl.v1.NodeView.plugins_origin",
         ".kctl.v1.StepView.checked",
@@ -87,7 +88,11 @@ fn configure_generator() -> tonic_prost_build::Builder {
             "#[serde(default, skip_serializing_if = \"String::is_empty\")]",
         );
     }
-    for field in [".kctl.v1.Condition.facts", ".kctl.v1.NodePluginView.facts"] {
+    for field in [
+        ".kctl.v1.Condition.facts",
+        ".kctl.v1.FoundPluginView.server",
+        ".kctl.v1.NodePluginView.facts",
+    ] {
         config = config.field_attribute(
             field,
             "#[serde(default, skip_serializing_if = \"Option::is_none\")]",

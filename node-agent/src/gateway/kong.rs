@@ -38,7 +38,7 @@ pub use self::changes::boot_check::LoadVerdict;
 use self::changes::migrate;
 use self::changes::servers::ServerGroups;
 use self::entities::{declare, detach, memory_only};
-use self::runtime::{dialect, servers, upgrade};
+use self::runtime::{dialect, servers, upgrade, users_servers};
 use self::traffic::gauges;
 use super::adapter_state::AdapterStateFile;
 use super::admin_api::{Credentials, LastOutage};
@@ -156,6 +156,7 @@ pub struct Kong {
     database_outage: LastOutage,
     /// The last check of the plugin servers, and the failures that it found.
     server_outages: servers::OutageCache,
+    found_servers: users_servers::FoundServerCache,
     /// Whether another version of Kong was installed while this one runs.
     upgrade: Mutex<upgrade::UpgradeWatch>,
     notices: Notices,
@@ -242,6 +243,7 @@ impl Kong {
             migration_facts: Mutex::default(),
             notices: Notices::default(),
             server_outages: servers::OutageCache::default(),
+            found_servers: users_servers::FoundServerCache::default(),
             server_groups: Mutex::default(),
             upgrade: Mutex::default(),
             passed_nginx_test: Mutex::default(),

@@ -91,6 +91,7 @@ impl Packages {
                 loaded: is_loaded,
                 placed: Some(release.method.clone()),
                 external: false,
+                server: None,
                 set_nginx: release.set_nginx,
             };
         }
@@ -103,6 +104,7 @@ impl Packages {
         // A plugin without Lua files can only come from a plugin server.
         let is_external = kong.has_plugin_servers && dir.is_none();
         FoundPlugin {
+            server: kong.found_servers.get(&plugin).cloned(),
             plugin,
             version: loaded_version.cloned().flatten().unwrap_or_default(),
             digest,

@@ -28,9 +28,9 @@ use crate::name::PluginName;
 use crate::nginx::NginxSetting;
 use crate::proto::agent as pb;
 use crate::spec::{
-    DiskSpace, Entity, EntityReport, EntityTask, Failure, FailureFacts, FoundPlugin, Grant,
-    HoldSpec, KongFacts, LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus,
-    PostedConfig, Purpose, ReleaseRef, Runtime, SignaturePolicy,
+    DiskSpace, Entity, EntityReport, EntityTask, Failure, FailureFacts, FoundPlugin, FoundServer,
+    Grant, HoldSpec, KongFacts, LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec,
+    PluginStatus, PostedConfig, Purpose, ReleaseRef, Runtime, SignaturePolicy,
 };
 use crate::time::Timestamp;
 
@@ -324,7 +324,11 @@ entry!(PluginStatus {
 });
 
 message! {
-    FoundPlugin { plugin, version, digest, dir, loaded, external, set_nginx }
+    FoundServer { priority, args, has_all_args, warnings }
+}
+
+message! {
+    FoundPlugin { plugin, version, digest, dir, loaded, external, set_nginx, server }
     to_wire(plugin) {
         method: plugin.placed.as_ref().map(|method| method.name().to_owned()).unwrap_or_default(),
         place: plugin.placed.as_ref().map_or("", Method::directory).to_owned(),

@@ -122,6 +122,7 @@ impl ViewSources<'_> {
         for disk in &status.disks {
             view.disks.push(disk.to_view());
         }
+        view.architecture.clone_from(&status.kong.architecture);
         view.found = self.unmanaged_plugins(id).map(found_plugin_view).collect();
         view.plugins = status
             .plugins
@@ -196,6 +197,12 @@ fn found_plugin_view(plugin: &FoundPlugin) -> v1::FoundPluginView {
         dir: plugin.dir.clone(),
         loaded: plugin.loaded,
         external: plugin.external,
+        server: plugin.server.clone().map(|server| v1::FoundServerView {
+            priority: server.priority,
+            args: server.args,
+            has_all_args: server.has_all_args,
+            warnings: server.warnings,
+        }),
         method: plugin
             .placed
             .as_ref()

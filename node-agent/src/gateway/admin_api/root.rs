@@ -106,6 +106,22 @@ impl AdminApi {
         })
     }
 
+    /// The priority with which Kong runs a plugin; `None` if Kong cannot tell it.
+    pub async fn priority_of(&self, plugin: &str) -> Option<i32> {
+        if self
+            .root_workaround
+            .as_ref()
+            .is_some_and(|workaround| workaround.always_fails)
+        {
+            return None;
+        }
+        let root = self.get_json("/").await.ok()?;
+        root["plugins"]["available_on_server"][plugin]["priority"]
+            .as_i64()?
+            .try_into()
+            .ok()
+    }
+
     async fn get_root(&self) -> Result<Root, Failure> {
         let value = self.get_json("/").await?;
         let object = value

@@ -4,6 +4,7 @@ pub(super) mod dialect;
 mod observe;
 pub(super) mod servers;
 pub(super) mod upgrade;
+pub(super) mod users_servers;
 
 use async_trait::async_trait;
 use kctl_shared::spec::Failure;

@@ -136,6 +136,7 @@ macro_rules! scalars {
 
 scalars! {
     bool as bool: Clone::clone, |field| Ok(field);
+    i32 as i32: Clone::clone, |field| Ok(field);
     u32 as u32: Clone::clone, |field| Ok(field);
     u64 as u64: Clone::clone, |field| Ok(field);
     String as String: Clone::clone, |field| Ok(field);

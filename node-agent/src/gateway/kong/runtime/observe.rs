@@ -239,6 +239,7 @@ impl Kong {
             }
         }
         warnings.extend(self.server_risks(prepared, tree));
+        observation.found_servers = self.find_users_servers(prepared, tree).await;
     }
 
     /// Adds the warnings that earlier changes and preflights have left.

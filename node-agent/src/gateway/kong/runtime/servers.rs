@@ -11,7 +11,7 @@ use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, plugin_servers};
 
 /// Time between two checks. A server may log every connection.
-const INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const INTERVAL: Duration = Duration::from_secs(3);
 
 /// The last check and its result.
 pub(crate) type OutageCache = Mutex<Option<(Instant, Vec<Failure>)>>;

@@ -24,12 +24,13 @@ pub struct InstalledArgs {
 }
 
 /// Arguments that make sense only with a source.
-pub(super) const SOURCE_ONLY: [&str; 13] = [
+pub(super) const SOURCE_ONLY: [&str; 14] = [
     "reference",
     "sha256",
     "as_version",
     "instance",
     "priority",
+    "server_args",
     "rocks_servers",
     "lock",
     "provided",

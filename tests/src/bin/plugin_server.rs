@@ -2,7 +2,8 @@
 //! header `x-key` has the configured key.
 //!
 //! It has the command line of a plugin that is built with go-pdk: `-dump` describes the plugin, and
-//! `-kong-prefix DIRECTORY` serves it on a socket in that directory.
+//! `-kong-prefix DIRECTORY` serves it on a socket in that directory. It ignores further arguments,
+//! and takes its priority from `AUTH_PRIORITY`.
 //!
 //! By default the plugin is `go-auth` 1.0.0. To get another one without compiling, a test copies
 //! this executable and appends the line `VERSION MODE`. The name of the copy is then the plugin's
@@ -35,7 +36,7 @@ fn main() -> io::Result<()> {
         }
         ["-dump"] => print_description(&name, &version),
         ["-kong-prefix", _] if mode == "nostart" => Err(io::Error::other("cannot start")),
-        ["-kong-prefix", directory] => {
+        ["-kong-prefix", directory, ..] => {
             let socket = Path::new(directory).join(format!("{name}.socket"));
             serve(&socket, &mode)
         }
@@ -47,10 +48,13 @@ fn main() -> io::Result<()> {
 
 fn print_description(name: &str, version: &str) -> io::Result<()> {
     let config = json!({"type": "record", "fields": [{"key": {"type": "string"}}]});
+    let priority = std::env::var("AUTH_PRIORITY")
+        .ok()
+        .and_then(|text| text.parse().ok());
     let plugin = json!({
         "Name": name,
         "Version": version,
-        "Priority": 2000,
+        "Priority": priority.unwrap_or(2000),
         "Phases": ["access"],
         "Schema": {"name": name, "fields": [{"config": config}]},
     });

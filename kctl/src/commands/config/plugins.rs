@@ -21,6 +21,8 @@ use crate::cli::{FilePluginsArgs, FlowArgs, RocksArgs};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::{build_policy, group_name};
 use crate::commands::plugin::install::check::{Candidate, CheckedPlugin, check_for_group, prepare};
+use crate::commands::plugin::install::go_server::inherit_options;
+use crate::commands::plugin::install::libraries::drop_unwanted_loaders;
 use crate::commands::plugin::install::{InstallOptions, ResolvedPlugin, resolve};
 use crate::commands::plugin::source::{Destination, NewLock};
 use crate::commands::plugin::{catalogue, release};
@@ -103,11 +105,10 @@ impl PluginChanges {
                     .await?,
             );
         }
-        for batch in batches.all {
-            let changed = changes.pack_changed(ctx, batch).await?;
-            candidates.extend(prepare(ctx, changed, &changes.options).await?);
-        }
-        if !candidates.is_empty() {
+        let mut changed = Vec::new();
+for batch in batches.all { changed.extend(changes.pack_changed(ctx, batch).await?); }
+candidates.extend(prepare(ctx, changed, &changes.options).await?);
+if !candidates.is_empty() {
             changes.installs = check_for_group(ctx, candidates, &changes.options).await?;
         }
 
@@ -221,6 +222,12 @@ impl PluginChanges {
                 (Some(_), None) => {}
             }
 
+            plugin.loaded.package =
+                drop_unwanted_loaders(ctx, plugin.loaded.package, &self.options.request).await?;
+            if let Some(current) = self.find_current(plugin.loaded.package.plugin.as_str()) {
+                plugin.loaded.package =
+                    inherit_options(ctx, plugin.loaded.package, current).await?;
+            }
             let package = &plugin.loaded.package;
             let entry = find_entry(&batch.entries, package);
             self.listed.insert(package.plugin.to_string());

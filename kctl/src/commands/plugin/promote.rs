@@ -13,6 +13,7 @@ use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
 
 use super::change::{build_policy, group_name, parse_target};
 use super::install::check::{Candidate, check_for_group, print_contents};
+use super::install::go_server::ensure_options_are_kept;
 use super::install::options::parse_method;
 use super::install::{InstallOptions, follow, rehearse, start, upload};
 use super::release::{self, ensure_settled};
@@ -48,6 +49,7 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         ensure_settled(&source, version)?;
         let package = release::download(&ctx.client, &source.digest, &source.version).await?;
         print_contents("found", &package);
+        ensure_options_are_kept(ctx, &package, &options.request).await?;
 
         let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
         // If the release replaces modules of Kong, its install in the source group has allowed

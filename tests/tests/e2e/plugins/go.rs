@@ -8,6 +8,7 @@ mod control_groups;
 mod failures;
 mod node_setups;
 mod reloads;
+mod server_options;
 mod sources;
 
 use std::fs;

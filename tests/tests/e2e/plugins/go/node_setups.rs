@@ -25,12 +25,17 @@ use super::{
 };
 use crate::fixtures::output::{assert_contains, wait_for_status};
 
-fn read_environment(pid: u32) -> String {
+pub(super) fn read_environment(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/environ")).unwrap()
 }
 
 /// Lets Kong itself run version 0.9.0 on the guarded route.
 fn set_up_by_hand(cluster: &Cluster, node: &Value) {
+    set_up_by_hand_with(cluster, node, "", "");
+}
+
+/// Both commands get the `variables`, and the server gets the `args`.
+pub(super) fn set_up_by_hand_with(cluster: &Cluster, node: &Value, variables: &str, args: &str) {
     let program = go::build(cluster.temp(), "0.9.0", Mode::Good);
     let home = program.parent().unwrap();
     fs::set_permissions(home, fs::Permissions::from_mode(0o777)).unwrap();
@@ -47,11 +52,11 @@ fn set_up_by_hand(cluster: &Cluster, node: &Value) {
             ),
             (
                 "pluginserver_my_auth_start_cmd",
-                &format!("{program} -kong-prefix {home}"),
+                format!("env {variables} {program} -kong-prefix {home} {args}").trim(),
             ),
             (
                 "pluginserver_my_auth_query_cmd",
-                &format!("{program} -dump"),
+                &format!("env {variables} {program} -dump"),
             ),
         ],
     );
@@ -60,7 +65,7 @@ fn set_up_by_hand(cluster: &Cluster, node: &Value) {
     wait_for_status(cluster, "EXTERNAL PLUGINS");
 }
 
-fn install_with_replace(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
+pub(super) fn install_with_replace(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
     let program = go::build(cluster.temp(), version, mode);
     cluster.kctl(&[
         "plugin",

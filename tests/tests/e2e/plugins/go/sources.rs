@@ -5,23 +5,19 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::os::unix::fs::FileExt as _;
+
 use std::path::Path;
 
-use kctl_shared::spec::{Architecture, DUMP_FILE};
+use kctl_shared::spec::DUMP_FILE;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode, NAME};
 use kctl_tests::kong_nodes::str_field;
+use kctl_tests::native::change_architecture;
 use kctl_tests::until;
 use serde_json::Value;
 
 use super::{NEWEST_KONG, conf, install, start_cluster};
 use crate::fixtures::output::assert_contains;
-
-/// Where an ELF header names the architecture, and two values of that field.
-const ELF_MACHINE_OFFSET: u64 = 18;
-const EM_X86_64: u8 = 0x3e;
-const EM_AARCH64: u8 = 0xb7;
 
 /// The largest executable that kctl accepts.
 const MAX_EXECUTABLE_BYTES: u64 = 128 << 20;
@@ -30,21 +26,6 @@ const TAIL_BYTES: usize = 64;
 
 fn path(path: &Path) -> &str {
     path.to_str().unwrap()
-}
-
-/// Makes an executable claim the architecture that this machine does not have.
-fn change_architecture(executable: &Path) {
-    let machine = if Architecture::native() == Some(Architecture::Amd64) {
-        EM_AARCH64
-    } else {
-        EM_X86_64
-    };
-    File::options()
-        .write(true)
-        .open(executable)
-        .unwrap()
-        .write_all_at(&[machine], ELF_MACHINE_OFFSET)
-        .unwrap();
 }
 
 #[test]
@@ -91,6 +72,18 @@ fn go_sources_and_executables_of_another_architecture_are_rejected() {
         .fails_with("differs from the kctl-dump.json");
     assert_eq!(cluster.sighup_count(node), 0);
     assert_eq!(conf(node), original);
+
+    // Each build may be a source of its own.
+    let builds = [path(&foreign_executable), path(&native_executable)];
+    let output = cluster.kctl(
+        &[
+            &["plugin", "install", "--all-nodes", "--dry-run"],
+            &builds[..],
+        ]
+        .concat(),
+    );
+    assert_contains(&output.stderr, "for amd64, arm64");
+    output.ok();
 
     // Without the wrong dump, the same version installs, with both executables.
     fs::remove_file(sources.join(DUMP_FILE)).unwrap();

@@ -1,0 +1,301 @@
+//! Gives a release in Go the priority and the arguments of the server that it replaces: that of the
+//! installed release, or one that was set up by hand.
+//!
+//! They become part of the release, so nodes that join later, an undo and an export have them too.
+
+use kctl_package::Package;
+use kctl_package::go::{Dump, ServerOptions};
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{FoundServerView, InstallRequest, NodeView, PluginView};
+use kctl_shared::spec::SERVER_FILE;
+
+use super::check::target_nodes;
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::group_name;
+use crate::commands::plugin::release;
+use crate::output::{merge_facts, plain_note};
+use crate::query::group_plugins;
+
+/// Keeps the options that the package does not set itself, and says what it keeps or loses.
+///
+/// # Errors
+/// `PLUGIN_NOT_OURS` if the user has to state an option.
+pub(super) async fn keep_options(
+    ctx: &CommandContext,
+    package: Package,
+    request: &InstallRequest,
+) -> Result<Package, Fault> {
+    if package.runtime().is_lua() {
+        return Ok(package);
+    }
+    let mut options = ServerOptions::of(&package);
+    let plugins = group_plugins(ctx, group_name(&request.group)).await?;
+
+    if let Some(view) = plugins
+        .iter()
+        .find(|view| view.name == package.plugin.as_str())
+    {
+        let installed = read_installed(ctx, view, &options).await?;
+        options.inherit(&installed);
+        warn_of_losses(view, &installed, &options);
+    }
+    if request.adopt {
+        let nodes = target_nodes(ctx, request).await?;
+        let takeover = Takeover::of(&package, &nodes);
+        takeover.keep_priority(&mut options)?;
+        takeover.keep_args(&mut options)?;
+        takeover.print_warnings();
+    }
+    options.apply(package)
+}
+
+/// For a stored release, which cannot take any option over.
+///
+/// # Errors
+/// `PLUGIN_NOT_OURS` if the group's server has options that the release lacks.
+pub async fn ensure_options_are_kept(
+    ctx: &CommandContext,
+    package: &Package,
+    request: &InstallRequest,
+) -> Result<(), Fault> {
+    let completed = keep_options(ctx, package.clone(), request).await?;
+    let flags = format_added_flags(&ServerOptions::of(package), &ServerOptions::of(&completed));
+    if flags.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "group {} runs {} with {flags}, which this release lacks",
+        group_name(&request.group),
+        package.plugin
+    );
+    Err(Fault::new(Code::PLUGIN_NOT_OURS, message)
+        .hint("install its executable in that group, or promote a release that sets these options"))
+}
+
+/// A signature of the sources does not cover the options that were kept.
+pub(super) fn explain_signature_error(
+    error: Fault,
+    own: &ServerOptions,
+    package: &Package,
+) -> Fault {
+    let flags = format_added_flags(own, &ServerOptions::of(package));
+    if flags.is_empty() {
+        return error;
+    }
+    error.hint(format!(
+        "the release keeps the options of the running server; sign it with {flags}"
+    ))
+}
+
+fn format_added_flags(own: &ServerOptions, completed: &ServerOptions) -> String {
+    let mut words = Vec::new();
+    if let Some(priority) = completed.priority
+        && own.priority.is_none()
+    {
+        words.extend(["--priority".to_owned(), priority.to_string()]);
+    }
+    if completed.args != own.args {
+        words.extend(["--server-args".to_owned(), join_args(completed.args())]);
+    }
+    join_args(&words)
+}
+
+/// The package as an upgrade of the `installed` release would make it.
+pub async fn inherit_options(
+    ctx: &CommandContext,
+    package: Package,
+    installed: &PluginView,
+) -> Result<Package, Fault> {
+    if package.runtime().is_lua() {
+        return Ok(package);
+    }
+    let mut options = ServerOptions::of(&package);
+    let installed = read_installed(ctx, installed, &options).await?;
+    options.inherit(&installed);
+    options.apply(package)
+}
+
+async fn read_installed(
+    ctx: &CommandContext,
+    view: &PluginView,
+    new: &ServerOptions,
+) -> Result<ServerOptions, Fault> {
+    if view.files.iter().all(|file| file.path != SERVER_FILE) {
+        return Ok(ServerOptions::default());
+    }
+    match release::download(&ctx.client, &view.digest, &view.version).await {
+        Ok(package) => Ok(ServerOptions::of(&package)),
+        // A release that the members have lost must not prevent its upgrade.
+        Err(_) if new.args.is_some() && new.priority.is_some() => Ok(ServerOptions::default()),
+        Err(fault) => Err(fault.hint(
+            "kctl needs the installed release for its server's options; \
+             or give both --priority and --server-args",
+        )),
+    }
+}
+
+fn warn_of_losses(view: &PluginView, installed: &ServerOptions, new: &ServerOptions) {
+    let mut losses = Vec::new();
+    if let Some(priority) = installed.priority
+        && new.priority.is_none()
+    {
+        losses.push(format!("the priority {priority}"));
+    }
+    if !installed.args().is_empty() && new.args.is_none() {
+        losses.push(format!("the arguments {}", join_args(installed.args())));
+    }
+    let files = Vec::from_iter(
+        installed
+            .files
+            .iter()
+            .filter(|file| !new.files.contains(file)),
+    );
+    if !files.is_empty() {
+        losses.push(format!("the data {}", join_names(&files)));
+    }
+    for loss in losses {
+        plain_note!(
+            "▲ {} {} has {loss}, which this release lacks",
+            view.name,
+            view.version
+        );
+    }
+}
+
+pub fn join_args(args: &[String]) -> String {
+    shlex::try_join(args.iter().map(String::as_str)).unwrap_or_default()
+}
+
+/// The servers of a plugin that were set up by hand.
+struct Takeover<'a> {
+    package: &'a Package,
+    /// By the name of the node. An older agent tells nothing about its server.
+    servers: Vec<(&'a str, FoundServerView)>,
+}
+
+impl<'a> Takeover<'a> {
+    fn of(package: &'a Package, nodes: &'a [NodeView]) -> Self {
+        let mut servers = Vec::new();
+        for node in nodes {
+            let found = node
+                .found
+                .iter()
+                .find(|found| found.external && found.name == package.plugin.as_str());
+            servers.extend(
+                found.map(|found| (node.id.as_str(), found.server.clone().unwrap_or_default())),
+            );
+        }
+        Self { package, servers }
+    }
+
+    fn keep_priority(&self, options: &mut ServerOptions) -> Result<(), Fault> {
+        if options.priority.is_some() || self.servers.is_empty() {
+            return Ok(());
+        }
+        let stated = Dump::of(self.package)
+            .and_then(|dump| dump.priority())
+            .unwrap_or_default();
+        let running = self
+            .find_common(
+                |server| server.priority,
+                |priority| format!("the priority {priority}"),
+            )
+            .map_err(|fault| fault.hint("choose one with --priority"))?;
+        match running {
+            Some(running) if running == stated => {}
+            Some(running) => {
+                plain_note!(
+                    "▲ kept       the priority {running} that Kong runs; \
+                     the executable says {stated} (--priority {stated})"
+                );
+                options.override_priority(running);
+            }
+            None => plain_note!(
+                "▲ kctl cannot see the priority that Kong runs; it will be {stated} (--priority)"
+            ),
+        }
+        Ok(())
+    }
+
+    fn keep_args(&self, options: &mut ServerOptions) -> Result<(), Fault> {
+        if options.args.is_some() || self.servers.is_empty() {
+            return Ok(());
+        }
+        let plugin = &self.package.plugin;
+        let with_secret = self
+            .servers
+            .iter()
+            .find(|(_, server)| !server.has_all_args && !server.args.is_empty());
+        if let Some((node, server)) = with_secret {
+            let message = format!(
+                "the server of {plugin} on node {node} has arguments that may be secret: {}",
+                server.args.join(" ")
+            );
+            return Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
+                "give them with --server-args, which stores them in the release; \
+                 a secret belongs in the agent's [kong.server_env.{plugin}]"
+            )));
+        }
+
+        let running = self
+            .find_common(
+                |server| server.has_all_args.then(|| server.args.clone()),
+                |args| format!("the arguments [{}]", join_args(args)),
+            )
+            .map_err(|fault| fault.hint("choose them with --server-args"))?;
+        match running {
+            Some(args) if args.is_empty() => {}
+            Some(args) => {
+                plain_note!("✔ kept       the arguments of the running server");
+                options.override_args(args);
+            }
+            None => plain_note!(
+                "▲ kctl cannot see the arguments of the present server; \
+                 it will have none (--server-args)"
+            ),
+        }
+        Ok(())
+    }
+
+    /// The value on which all nodes agree that know it.
+    fn find_common<T: PartialEq>(
+        &self,
+        read: impl Fn(&FoundServerView) -> Option<T>,
+        describe: impl Fn(&T) -> String,
+    ) -> Result<Option<T>, Fault> {
+        let mut known = self
+            .servers
+            .iter()
+            .filter_map(|(node, server)| Some((node, read(server)?)));
+        let Some((first_node, first)) = known.next() else {
+            return Ok(None);
+        };
+        let Some((other_node, other)) = known.find(|(_, value)| *value != first) else {
+            return Ok(Some(first));
+        };
+        let message = format!(
+            "{} has {} on node {first_node}, but {} on node {other_node}",
+            self.package.plugin,
+            describe(&first),
+            describe(&other)
+        );
+        Err(Fault::new(Code::PLUGIN_NOT_OURS, message))
+    }
+
+    fn print_warnings(&self) {
+        let mut warnings = Vec::new();
+        for (node, server) in &self.servers {
+            warnings.extend(
+                server
+                    .warnings
+                    .iter()
+                    .map(|warning| (warning.clone(), (*node).to_owned())),
+            );
+        }
+        for warning in merge_facts(warnings, self.servers.len()) {
+            plain_note!("▲ {warning}");
+        }
+    }
+}

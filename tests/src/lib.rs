@@ -18,6 +18,7 @@ pub mod hosts;
 pub mod kong_nodes;
 pub mod local_kong;
 pub mod machines;
+pub mod native;
 pub mod network_cluster;
 pub mod node_invariants;
 pub mod packaged;

@@ -65,6 +65,9 @@ pub struct BundleArgs {
     /// ships.
     #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
     pub kong: Option<KongTarget>,
+    /// Allow binary rocks, for this machine's processor.
+    #[arg(long)]
+    pub allow_native: bool,
     #[command(flatten)]
     pub rocks: RocksArgs,
 }

@@ -24,13 +24,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use kctl_net::blob::Blob;
-use kctl_package::{Package, hash_release};
+use kctl_package::{Package, hash_release, native};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, ReleaseRef, Runtime};
+use kctl_shared::spec::{Architecture, Failure, ReleaseRef, Runtime};
 
 use super::disk::{io_failure, make_dirs, sync_all, sync_dirs, write_all_new};
 use super::slot::Note;
@@ -61,6 +61,10 @@ fn read_checked_package(
             release.digest
         );
         return Err(Failure::new(Code::DIGEST_MISMATCH, message));
+    }
+    let architecture = Architecture::native_name();
+    if let Some(module) = native::find_foreign_module(&package, architecture) {
+        return Err(module.mismatch_error("this node", architecture).into());
     }
     package.version.clone_from(&release.version);
     Ok(package)

@@ -8,6 +8,7 @@ mod handler_version;
 mod install;
 mod lint;
 mod methods;
+mod native;
 mod nginx;
 mod pack;
 mod releases;

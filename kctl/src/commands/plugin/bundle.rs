@@ -27,8 +27,9 @@ struct BundleOutput {
 
 pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
     let references = Reference::parse_all(args.names.iter().map(Path::new), parse_rock_name)?;
-    let mut fetched =
-        FetchedSources::new(Request::new(args.rocks.options(), references), &Terminal).await?;
+    let mut options = args.rocks.options();
+    options.load.allow_native = args.allow_native;
+    let mut fetched = FetchedSources::new(Request::new(options, references), &Terminal).await?;
 
     let mut plugins = fetched.each_plugin()?;
     let destination = Destination {

@@ -125,7 +125,8 @@ pub fn check_plugin_files(
     let extras = link_dir
         .map(|dir| extras_of(dir, plugin))
         .unwrap_or_default();
-    for extra in &extras {
+    // A library is loaded by its path, and not searched.
+    for extra in extras.iter().filter(|extra| extra.ends_with(".lua")) {
         check_extra_is_found(lua_path, working_dir, root, plugin, extra)?;
     }
 

@@ -6,6 +6,7 @@
 //!
 //! Every line of the sources keeps its number, so Kong's errors point at the user's own files.
 
+mod bundled;
 mod expression;
 mod reader;
 mod rename;
@@ -13,10 +14,11 @@ mod wrap;
 
 use std::fmt;
 
+use kctl_package::go::ServerOptions;
 use kctl_package::{LoadedPackage, Package, Token, packing_error, parse_plugin_name, tokenize};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_shared::name::{PluginName, is_bundled};
 
 use crate::lint::{Inspection, inspect};
 
@@ -84,12 +86,18 @@ pub fn make(
         None => format!("cannot change the priority of {old}"),
     };
     if !loaded.package.runtime().is_lua() {
-        return Err(Fault::new(
-            Code::INSTANCE_UNSUPPORTED,
-            format!("{context}: it is an executable"),
-        )
-        .hint("--name gives it another name; its priority is an argument of server.StartServer"));
+        let (None, Some(priority)) = (&name, priority) else {
+            return Err(unsupported(
+                format!("{context}: it is an executable"),
+                "--name gives it another name",
+            ));
+        };
+        let mut options = ServerOptions::of(&loaded.package);
+        options.override_priority(priority);
+        loaded.package = options.apply(loaded.package)?;
+        return Ok(loaded);
     }
+
     let add_context = |fault: Fault| match fault.code {
         Code::INSTANCE_UNSUPPORTED => Fault {
             message: format!("{context}: {}", fault.message),
@@ -101,7 +109,11 @@ pub fn make(
         inspect(loaded).map_err(|e| packing_error(Code::IO, e.to_string()))
     };
 
-    if let Some(name) = &name {
+    if let Some(name) = &name
+        && is_bundled(old.as_str())
+    {
+        loaded = bundled::rename(loaded, name).map_err(add_context)?;
+    } else if let Some(name) = &name {
         ensure_no_singleton(&loaded.package).map_err(add_context)?;
         loaded = rename::rename(loaded, name).map_err(add_context)?;
     }
@@ -118,7 +130,8 @@ pub fn make(
         .ok()
         .and_then(|schema| schema.name.as_deref());
     if let Some(name) = &name
-        && schema_name.is_some_and(|schema_name| schema_name != name.as_str())
+        && (inspection.schema.is_err()
+            || schema_name.is_some_and(|schema_name| schema_name != name.as_str()))
     {
         loaded.package = edit_module(&loaded.package, "schema", |source| {
             wrap::wrap_schema(source, name)
@@ -184,6 +197,10 @@ fn verify(
     };
     let fail_with = |why: String| Err(unsupported(why, "copy the plugin and change it by hand"));
 
+    // Bundled plugins use parts of Kong that the linter lacks. The preflight loads them.
+    if is_bundled(old.as_str()) && priority.is_none() {
+        return Ok(());
+    }
     let handler = inspection.handler.as_ref().map_err(load_error)?;
     if let Some(priority) = priority {
         if handler.is_shared {
@@ -206,6 +223,10 @@ fn verify(
         .filter(|actual| *actual != name.as_str())
     {
         return fail_with(format!("its schema keeps the name {other:?}"));
+    }
+    // The modules of a bundled plugin are always there.
+    if is_bundled(old.as_str()) {
+        return Ok(());
     }
     match inspection
         .foreign

@@ -52,9 +52,11 @@ pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, Changes) {
         Some((inner, priority)) => (inner, Some(priority)),
         None => (source.to_vec(), None),
     };
-    let (source, original) = match split_off_last_value::<PluginName>(&source, ORIGINAL, "\n") {
-        Some((rest, name)) => (rest.to_vec(), Some(name.to_string())),
-        None => (source, None),
+    let (source, original) = match split_off_last_value::<String>(&source, ORIGINAL, "\n") {
+        Some((rest, name)) if PluginName::parse_original(&name).is_ok() => {
+            (rest.to_vec(), Some(name))
+        }
+        _ => (source, None),
     };
     (source, Changes { original, priority })
 }

@@ -1,0 +1,97 @@
+//! `--as` for a patched copy of one of Kong's own plugins. Kong keeps the original, so the instance
+//! uses the original's tables and API routes, and the modules that the copy lacks.
+
+use std::collections::BTreeSet;
+
+use kctl_package::{LoadedPackage, Package, Scan, module_name};
+use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+
+use super::{SINGLETONS, ensure_no_singleton, find_module, rebuild, unsupported};
+
+pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Fault> {
+    let original = loaded.package.plugin.clone();
+    // On an older Kong, a user's own plugin may have the name of one that came later.
+    // None of those has tables.
+    if original.is_always_bundled() || find_module(&loaded.package, "daos").is_none() {
+        loaded.package = leave_out_singletons(&loaded.package)?;
+    } else {
+        ensure_no_singleton(&loaded.package)?;
+    }
+    loaded = super::rename::rename(loaded, new)?;
+    loaded.package = forward_missing_modules(&loaded.package, &original)?;
+    Ok(loaded)
+}
+
+/// Whether a module of a plugin, such as `migrations.000_base`, may exist only once in a Kong.
+fn is_singleton(module: &str) -> bool {
+    module.starts_with("migrations.") || SINGLETONS.iter().any(|(name, _)| *name == module)
+}
+
+fn leave_out_singletons(package: &Package) -> Result<Package, Fault> {
+    let original = &package.plugin;
+    let mut files = Vec::new();
+    let mut left_out = package.left_out.clone();
+    for (path, bytes) in package.installed_files() {
+        match path.strip_prefix(&format!("kong/plugins/{original}/")) {
+            Some(own_path) if is_singleton(&module_name(own_path)) => {
+                left_out.push(format!(
+                    "{own_path}, which Kong takes from its own {original}"
+                ));
+            }
+            _ => files.push((path, bytes.to_vec())),
+        }
+    }
+    Ok(Package {
+        left_out,
+        ..rebuild(package, original, files)?
+    })
+}
+
+fn forward_missing_modules(package: &Package, original: &PluginName) -> Result<Package, Fault> {
+    let plugin = &package.plugin;
+    let required = list_required_modules(package);
+    let is_missing = |module: &&String| {
+        find_module(package, &module.replace('.', "/")).is_none() && !is_singleton(module)
+    };
+    let mut files = Vec::from_iter(
+        package
+            .installed_files()
+            .map(|(path, bytes)| (path, bytes.to_vec())),
+    );
+
+    for module in required.iter().filter(is_missing) {
+        // Kong's module would require Kong's version of a patched helper.
+        let mut own_files = package.files.iter().map(|file| file.entry.path.as_str());
+        if let Some(helper) = own_files.find(|path| {
+            path.ends_with(".lua") && !matches!(module_name(path).as_str(), "handler" | "schema")
+        }) {
+            return Err(unsupported(
+                format!("it lacks the module {module}, and Kong's would not use its {helper}"),
+                "copy all files of Kong's plugin, and patch those",
+            ));
+        }
+        let target = format!("kong.plugins.{original}.{module}");
+        let path = format!("kong/plugins/{plugin}/{}.lua", module.replace('.', "/"));
+        files.push((path, format!("return require {target:?}\n").into_bytes()));
+    }
+    rebuild(package, plugin, files)
+}
+
+/// The modules below `kong.plugins.NAME` that the plugin requires, without that prefix.
+fn list_required_modules(package: &Package) -> BTreeSet<String> {
+    let prefix = format!("kong.plugins.{}.", package.plugin);
+    let mut modules = BTreeSet::new();
+    for (_, source) in package
+        .installed_files()
+        .filter(|(path, _)| path.ends_with(".lua"))
+    {
+        let scan = Scan::of(source);
+        modules.extend(
+            scan.modules()
+                .filter_map(|module| module.strip_prefix(&prefix))
+                .map(str::to_owned),
+        );
+    }
+    modules
+}

@@ -17,6 +17,11 @@ pub struct ExportArgs {
     /// Path under which Kong will find that directory, for kong.env. Default: --to.
     #[arg(long, value_name = "DIR")]
     pub lua_dir: Option<PathBuf>,
+    /// Directory for the sockets of plugins in Go. Default: /tmp.
+    ///
+    /// Where other users share /tmp, name one that only Kong's workers can write.
+    #[arg(long, value_name = "DIR")]
+    pub socket_dir: Option<PathBuf>,
     /// Export the installed releases of a group instead of sources.
     #[arg(long, conflicts_with_all = SOURCE_ONLY, conflicts_with = "name")]
     pub installed: bool,

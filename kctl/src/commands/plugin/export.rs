@@ -6,19 +6,22 @@
 //! The *lock* is the file that records which rocks were chosen, so that a later run gets the same.
 
 mod check;
+mod env_file;
+pub(super) mod image;
 mod servers;
 pub(super) mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_package::{KnownKong, LoadedPackage, Package};
+use kctl_node_agent::gateway::conf::effective::variable;
+use kctl_package::{KnownKong, LoadedPackage, Package, go};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeView, PluginView};
-use kctl_source::{Destination, PUBLIC_SERVER};
+use kctl_source::{Destination, Options, PUBLIC_SERVER};
 use serde::Serialize;
 
 use super::change::group_name;
@@ -33,6 +36,7 @@ use crate::output::{Printer, prefix_lines};
 use crate::query::{group_kongs, group_nodes, group_plugins};
 use check::LocalKong;
 pub(super) use check::check_no_conflicts;
+
 use tree::{Target, Tree};
 
 /// A release to export.
@@ -106,18 +110,41 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
 
     let mut releases = Vec::new();
     let mut new_lock = None;
+    let options = Options {
+        takes_all_plugins: args.source.single_plugin_option().is_none(),
+        ..args.source.options()
+    };
     let resolved = install::resolve(
-        args.source.request()?,
+        args.source.request_with(options)?,
         &image,
         args.source.single_plugin_option(),
     )
     .await?;
+    warn_of_skipped_executables(&resolved);
+    let packed_files: BTreeSet<(PathBuf, String)> = resolved
+        .iter()
+        .flat_map(|plugin| {
+            plugin
+                .loaded
+                .origins
+                .iter()
+                .map(|(_, file)| (plugin.source.path.clone(), file.clone()))
+        })
+        .collect();
     for ResolvedPlugin {
         source,
-        loaded,
+        mut loaded,
         lock,
     } in resolved
     {
+        // Another plugin of the same source may bring the file.
+        loaded
+            .package
+            .left_out
+            .retain(|file| !packed_files.contains(&(source.path.clone(), file.clone())));
+        if kong.is_some() {
+            loaded.package = servers::keep_priority(loaded.package)?;
+        }
         install::print_contents("packed", &loaded.package);
         let signature = sign::find_signature(None, &source, &loaded.package)?;
         let mut signatures = BTreeSet::new();
@@ -135,7 +162,13 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     // With `--provided`, the image has libraries whose modules kctl does not know.
     let has_provided = !args.source.rocks.provided.is_empty()
         || new_lock.as_ref().is_some_and(NewLock::has_provided);
-    check::check_releases(&releases, &args.linter, &image.kongs, has_provided)?;
+    check::check_releases(
+        &releases,
+        &args.linter,
+        &image.kongs,
+        &target.image,
+        has_provided,
+    )?;
     test_and_write(
         printer,
         args,
@@ -145,6 +178,26 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
         new_lock.as_ref(),
     )
     .await
+}
+
+/// A source with plugins in Lua gives none in Go.
+fn warn_of_skipped_executables(plugins: &[ResolvedPlugin]) {
+    let in_lua = plugins
+        .iter()
+        .filter(|plugin| plugin.loaded.package.runtime().is_lua());
+    let sources = BTreeSet::from_iter(in_lua.map(|plugin| plugin.source.path.as_path()));
+    let mut skipped = Vec::from_iter(sources.into_iter().flat_map(go::list_plugins));
+    skipped.retain(|name| {
+        plugins
+            .iter()
+            .all(|plugin| plugin.loaded.package.plugin.as_str() != name)
+    });
+    if !skipped.is_empty() {
+        eprintln!(
+            "▲ left out   {} in Go; add each executable to the command",
+            join_names(&skipped)
+        );
+    }
 }
 
 /// Exports the plugins that are installed in a group.
@@ -172,7 +225,7 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
         None => group_kongs(ctx, group).await?,
     };
     let has_provided = false;
-    check::check_releases(&releases, &args.linter, &kongs, has_provided)?;
+    check::check_releases(&releases, &args.linter, &kongs, &target.image, has_provided)?;
     test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), None).await
 }
 
@@ -223,13 +276,18 @@ async fn test_and_write(
     kong: Option<&LocalKong>,
     lock: Option<&NewLock>,
 ) -> Outcome {
-    let tree = Tree::of(releases)?;
+    let tree = Tree::of(releases, args.socket_dir.as_deref())?;
+    let settings = tree.settings(&target.lua_dir, &target.image)?;
+    announce_changes(target, &tree, releases, &settings)?;
+    if kong.is_some() {
+        check::ensure_libraries_fit(releases)?;
+    }
     if let Some(lock) = lock {
         lock.ensure_writable()?;
     }
 
     let tested_with = match kong {
-        Some(kong) => unless_interrupted(kong.test(&tree, args.preflight)).await?,
+        Some(kong) => unless_interrupted(kong.test(&tree, &target.image, args.preflight)).await?,
         None => None,
     };
     if tested_with.is_none() {
@@ -245,13 +303,77 @@ async fn test_and_write(
         );
     }
 
-    let environment = tree.environment(&target.lua_dir)?;
+    let environment = settings
+        .into_iter()
+        .map(|(key, value)| (variable(&key), value))
+        .collect();
     target.write(&tree, &environment)?;
     if let Some(lock) = lock {
         lock.save()?;
     }
 
     print_result(printer, args, releases, &environment, tested_with)
+}
+
+/// Says what the export keeps, replaces and deletes.
+///
+/// # Errors
+/// `DIRECTORY_NOT_EMPTY` if it would delete a plugin that the image's Kong loads.
+fn announce_changes(
+    target: &Target,
+    tree: &Tree<'_>,
+    releases: &[Release],
+    settings: &BTreeMap<String, String>,
+) -> Result<(), Fault> {
+    let Target { image, lua_dir, .. } = target;
+    let dropped = target.list_dropped(tree);
+    let is_elsewhere = |plugin: &str| {
+        image
+            .find_plugin(plugin)
+            .is_some_and(|dir| !dir.starts_with(lua_dir))
+    };
+    if let Some(plugin) = dropped
+        .iter()
+        .find(|plugin| image.plugins().contains(&plugin.as_str()) && !is_elsewhere(plugin.as_str()))
+    {
+        let message = format!(
+            "the export would delete {plugin} of an earlier one, but Kong's `plugins` names it"
+        );
+        return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message)
+            .hint("to keep it, name another directory with --to; or take it out of KONG_PLUGINS"));
+    }
+    if !dropped.is_empty() {
+        eprintln!(
+            "▲ deletes    {} of the earlier export",
+            join_names(&dropped)
+        );
+    }
+
+    for release in releases {
+        if let Some(copy) = image.describe_replaced(&release.loaded.package.plugin, lua_dir) {
+            eprintln!("▲ replaces   {copy}");
+        }
+    }
+    let modules = BTreeSet::from_iter(
+        releases
+            .iter()
+            .flat_map(|release| image.list_replaced_modules(&release.loaded.package, lua_dir)),
+    );
+    if !modules.is_empty() {
+        eprintln!(
+            "▲ replaces   the image's {}, also for its other plugins",
+            join_names(&Vec::from_iter(modules))
+        );
+    }
+    let extended = Vec::from_iter(
+        settings
+            .keys()
+            .filter(|key| image.get(key).is_some() && !key.starts_with("pluginserver_")),
+    );
+    if !extended.is_empty() {
+        eprintln!("✔ adds to    the image's {}", join_names(&extended));
+    }
+    Ok(())
 }
 
 fn print_result(
@@ -278,8 +400,8 @@ fn print_result(
     };
     printer.print_value(&output, &args.to.display().to_string(), || {
         let count = plural::count(releases.len(), "plugin");
-        let file = args.to.join(tree::ENVIRONMENT_FILE);
-        let variables = prefix_lines("  ", tree::format_assignments(environment));
+        let file = args.to.join(env_file::ENVIRONMENT_FILE);
+        let variables = prefix_lines("  ", env_file::format_assignments(environment));
         format!(
             "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",
             file.display()

@@ -55,10 +55,15 @@ pub fn configure(bin: PathBuf, work_dir: &Path) -> KongConfig {
 
 /// The kong.conf of a temporary Kong with these settings.
 pub fn render_conf(settings: &BTreeMap<String, String>) -> String {
+    BASE_SETTINGS.to_owned() + &render_settings(settings)
+}
+
+/// Settings as lines of a kong.conf.
+pub fn render_settings(settings: &BTreeMap<String, String>) -> String {
     let lines = settings
         .iter()
         .map(|(key, value)| format!("{key} = {}", value.replace('#', r"\#")));
-    BASE_SETTINGS.to_owned() + &prefix_lines("", lines)
+    prefix_lines("", lines)
 }
 
 /// Drops `work` when a signal arrives, which stops its temporary Kong. That Kong does not get the

@@ -94,7 +94,7 @@ impl KongConf {
     }
 
     /// The user's server that runs `plugin`.
-    fn users_server(&self, plugin: &str) -> Option<String> {
+    pub fn users_server(&self, plugin: &str) -> Option<String> {
         self.servers()
             .into_iter()
             .find(|server| !is_own(server) && self.runs_plugin(server, plugin))

@@ -1,6 +1,8 @@
 //! `kctl plugin export`, which writes plugins as a plain Lua tree for an image, together with a
 //! `kong.env` that has the variables to load them.
 
+mod images;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,6 +20,16 @@ use crate::fixtures::output::assert_contains;
 
 /// Runs `kctl plugin export` in `dir`, with a strict umask. It looks for Kong in `search_path`.
 fn export(dir: &Path, search_path: &str, line: &str) -> KctlOutput {
+    export_in_image(dir, search_path, &[], line)
+}
+
+/// As [`export`], with the variables of an image. Its `/etc` is `etc` in `dir`.
+fn export_in_image(
+    dir: &Path,
+    search_path: &str,
+    variables: &[(&str, &str)],
+    line: &str,
+) -> KctlOutput {
     let mut command = Command::new("/bin/sh");
     command
         .args([
@@ -28,6 +40,8 @@ fn export(dir: &Path, search_path: &str, line: &str) -> KctlOutput {
     command
         .current_dir(dir)
         .env("PATH", search_path)
+        .env("KCTL_TEST_ETC", dir.join("etc"))
+        .envs(variables.iter().copied())
         .env("KCTL_CONFIG", "/dev/null")
         .output()
         .unwrap()

@@ -13,13 +13,14 @@ use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::kong::Kong;
 use kctl_node_agent::gateway::logs::kong_messages;
 use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _, WantedPlugins};
-use kctl_package::{KnownKong, Package, module_name};
+use kctl_package::{KnownKong, Package, module_name, native};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::spec::{Failure, PreflightCheck};
+use kctl_shared::spec::{Architecture, Failure, PreflightCheck};
 use tempfile::TempDir;
 
 use super::Release;
+use super::image::BaseImage;
 use super::tree::Tree;
 use crate::cli::{ExportPreflight, LintPolicyArgs};
 use crate::commands::plugin::{install, machine_kong, source};
@@ -36,6 +37,7 @@ pub fn check_releases(
     releases: &[Release],
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
+    image: &BaseImage,
     image_has_libraries: bool,
 ) -> Outcome {
     check_no_conflicts(releases)?;
@@ -55,7 +57,11 @@ pub fn check_releases(
                 continue;
             };
             let has_user_policy = args.policy.iter().any(|policy| policy.rule == finding.rule);
-            if image_has_libraries || has_user_policy || is_exported(module) {
+            if image_has_libraries
+                || has_user_policy
+                || is_exported(module)
+                || image.find_module(module).is_some()
+            {
                 continue;
             }
 
@@ -73,6 +79,19 @@ pub fn check_releases(
         }
     }
     Ok(())
+}
+
+/// Fails if the Kong of this machine cannot load a compiled library. A test would miss one that a
+/// plugin loads only for a request.
+pub fn ensure_libraries_fit(releases: &[Release]) -> Result<(), Fault> {
+    let architecture = Architecture::native_name();
+    match releases
+        .iter()
+        .find_map(|release| native::find_foreign_library(&release.loaded.package, architecture))
+    {
+        Some(library) => Err(library.mismatch_error("this machine", architecture)),
+        None => Ok(()),
+    }
 }
 
 /// Fails if two releases are of the same plugin, or have different modules of the same name.
@@ -144,6 +163,7 @@ impl LocalKong {
     pub async fn test(
         &self,
         tree: &Tree<'_>,
+        image: &BaseImage,
         preflight: ExportPreflight,
     ) -> Outcome<Option<String>> {
         if !self.can_test {
@@ -152,9 +172,13 @@ impl LocalKong {
         let lua_dir = self.work_dir.path().join("lua");
         let version = &self.known.version;
         tree.write_files(&lua_dir)?;
+        let image = image.for_test();
+        let changes = tree.settings(&lua_dir, &image)?;
+        let mut settings = image.into_settings();
+        settings.extend(changes);
         fs::write(
             self.work_dir.path().join("kong.conf"),
-            machine_kong::render_conf(&tree.settings(&lua_dir)?),
+            machine_kong::render_conf(&settings),
         )?;
 
         let preflight = if preflight == ExportPreflight::Boot {

@@ -3,18 +3,25 @@
 //! The image has no kctl, so Kong itself starts each server (`start_cmd`) and asks it for the
 //! plugin's schema (`query_cmd`). Both commands are scripts, so that kong.env needs no quotes.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use kctl_conf_editor::kong_conf::servers::{NAMES, key};
+use kctl_node_agent::gateway::process::utf8_variables;
 use kctl_package::Package;
+use kctl_package::go::{Dump, ServerOptions, query_priority};
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::DUMP_FILE;
 
+use super::image::BaseImage;
+use crate::commands::plugin::install::go_server::join_args;
+
 /// The only directory that Kong's workers can write in every image.
-const SOCKET_DIR: &str = "/tmp";
+pub const DEFAULT_SOCKET_DIR: &str = "/tmp";
 
 /// The scripts of a package, with their paths in the export; none for a plugin in Lua.
-pub fn render_scripts(package: &Package) -> Vec<(String, String)> {
+pub fn render_scripts(package: &Package, socket_dir: &Path) -> Vec<(String, String)> {
     if package.runtime().is_lua() {
         return Vec::new();
     }
@@ -22,11 +29,23 @@ pub fn render_scripts(package: &Package) -> Vec<(String, String)> {
     let plugin = &package.plugin;
     // `${0%/*}` is the script's own directory, so the export works wherever it is copied.
     let plugin_dir = format!("\"${{0%/*}}/../../kong/plugins/{plugin}\"");
+    let options = ServerOptions::of(package);
+    let args = join_args(
+        &[
+            &["-kong-prefix".to_owned(), socket_dir.display().to_string()],
+            options.args(),
+        ]
+        .concat(),
+    );
+    let enter_data_dir = if options.files.is_empty() {
+        String::new()
+    } else {
+        format!("cd {plugin_dir}/linux-$arch || exit\n")
+    };
     let start = format!(
         "case $(uname -m) in aarch64) arch=arm64 ;; *) arch=amd64 ;; esac\n\
-         exec {plugin_dir}/linux-$arch/{plugin} -kong-prefix {SOCKET_DIR}"
+         {enter_data_dir}exec {plugin_dir}/linux-$arch/{plugin} {args}"
     );
-
     let scripts = [
         ("start", start),
         ("query", format!("exec cat {plugin_dir}/{DUMP_FILE}")),
@@ -40,23 +59,56 @@ pub fn render_scripts(package: &Package) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The lines of kong.conf for these plugins of an export in `dir`.
-pub fn render_settings(plugins: &[&PluginName], dir: &Path) -> String {
-    let names: Vec<&str> = plugins.iter().map(|plugin| plugin.as_str()).collect();
-    let mut lines = if names.is_empty() {
-        String::new()
-    } else {
-        format!("{NAMES} = {}\n", names.join(","))
-    };
-    for name in names {
-        lines += &format!("{} = {SOCKET_DIR}/{name}.socket\n", key(name, "socket"));
+/// The settings for these plugins of an export in `dir`.
+pub fn build_settings(
+    plugins: &[&PluginName],
+    dir: &Path,
+    socket_dir: &Path,
+    image: &BaseImage,
+) -> BTreeMap<String, String> {
+    let mut settings = BTreeMap::new();
+    if plugins.is_empty() {
+        return settings;
+    }
+
+    let mut names = image.servers_except(plugins);
+    for name in plugins.iter().map(|plugin| plugin.as_str()) {
+        names.push(name);
+        settings.insert(
+            key(name, "socket"),
+            format!("{}/{name}.socket", socket_dir.display()),
+        );
         for script in ["start", "query"] {
-            lines += &format!(
-                "{} = {}/servers/{name}/{script}\n",
+            settings.insert(
                 key(name, &format!("{script}_cmd")),
-                dir.display()
+                format!("{}/servers/{name}/{script}", dir.display()),
             );
         }
     }
-    lines
+    settings.insert(NAMES.to_owned(), names.join(","));
+    settings
+}
+
+/// Gives a plugin in Go the priority that it takes from a variable of the image. Kong would run
+/// `-dump` with that variable, but an export answers from a file.
+pub fn keep_priority(package: Package) -> Result<Package, Fault> {
+    let mut options = ServerOptions::of(&package);
+    let stated = Dump::of(&package).and_then(|dump| dump.priority());
+    let (Some(stated), None) = (stated, options.priority) else {
+        return Ok(package);
+    };
+
+    // Only numbers, because a build's other variables may be secrets.
+    let numbers =
+        utf8_variables(std::env::vars_os()).filter(|(_, value)| value.parse::<i32>().is_ok());
+    let in_image = query_priority(&package, &numbers.collect());
+    // A priority that only the user's kctl-dump.json changes is meant.
+    if let Some(priority) = in_image
+        && priority != stated
+        && in_image != query_priority(&package, &BTreeMap::new())
+    {
+        eprintln!("▲ kept       the priority {priority} from a variable; without it: {stated}");
+        options.override_priority(priority);
+    }
+    options.apply(package)
 }

@@ -5,7 +5,7 @@
 //! The manifest lists the files, so that the next export replaces only those.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,7 +13,7 @@ use std::path::{Component, Path, PathBuf};
 
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, is_usable_lua_dir};
 use kctl_node_agent::durable::make_directories;
-use kctl_node_agent::gateway::conf::effective::variable;
+
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::export::{ExportedRelease, MANIFEST, Manifest};
@@ -21,10 +21,12 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
+use super::env_file::{ENVIRONMENT_FILE, format_assignments};
+use super::image::BaseImage;
 use super::{Release, servers};
 use crate::cli::ExportArgs;
+use crate::commands::plugin::machine_kong::render_settings;
 
-pub const ENVIRONMENT_FILE: &str = "kong.env";
 const FILE_MODE: u32 = 0o644;
 const EXECUTABLE_MODE: u32 = 0o755;
 
@@ -32,6 +34,8 @@ pub struct Tree<'a> {
     manifest: Manifest,
     /// By their path in the export.
     files: BTreeMap<String, File<'a>>,
+    /// Where the servers of plugins in Go listen.
+    socket_dir: PathBuf,
 }
 
 struct File<'a> {
@@ -40,10 +44,13 @@ struct File<'a> {
 }
 
 impl<'a> Tree<'a> {
-    pub fn of(releases: &'a [Release]) -> Result<Self, Fault> {
+    pub fn of(releases: &'a [Release], socket_dir: Option<&Path>) -> Result<Self, Fault> {
         let mut tree = Self {
             manifest: Manifest::default(),
             files: BTreeMap::new(),
+            socket_dir: make_absolute(
+                socket_dir.unwrap_or(Path::new(servers::DEFAULT_SOCKET_DIR)),
+            )?,
         };
         for Release {
             loaded,
@@ -59,7 +66,7 @@ impl<'a> Tree<'a> {
                 runtime: package.runtime(),
                 ..ReleaseRef::new(&package.version, package.digest())
             };
-            let package_files = lay_out_files(package);
+            let package_files = lay_out_files(package, &tree.socket_dir);
             let files = package_files.keys().cloned().collect();
 
             tree.files.extend(package_files);
@@ -84,18 +91,47 @@ impl<'a> Tree<'a> {
             .map(|(plugin, _)| plugin)
     }
 
-    /// The settings with which Kong loads the tree from `dir`.
-    pub fn settings(&self, dir: &Path) -> Result<BTreeMap<String, String>, Fault> {
+    /// The settings to change in `image`, so that Kong also loads the tree from `dir`.
+    pub fn settings(
+        &self,
+        dir: &Path,
+        image: &BaseImage,
+    ) -> Result<BTreeMap<String, String>, Fault> {
         let plugins = &self.manifest.plugins;
-        let names: String = plugins.keys().map(|plugin| format!(",{plugin}")).collect();
-        let text = format!(
-            "plugins = bundled{names}\nlua_package_path = {0}/?.lua;{0}/?/init.lua;;\n",
-            dir.display()
-        ) + &servers::render_settings(&Vec::from_iter(self.go_plugins()), dir);
-        let nginx = plugins
+        let mut names = image.plugins();
+        for plugin in plugins.keys() {
+            if !names.contains(&plugin.as_str()) {
+                names.push(plugin.as_str());
+            }
+        }
+        let mut settings = servers::build_settings(
+            &Vec::from_iter(self.go_plugins()),
+            dir,
+            &self.socket_dir,
+            image,
+        );
+        settings.insert("plugins".into(), names.join(","));
+        settings.insert("lua_package_path".into(), image.lua_path_with(dir));
+        settings.extend(self.nginx_settings(dir, image)?);
+        Ok(settings)
+    }
+
+    /// The plugins' nginx settings, each after the image's value of its key.
+    fn nginx_settings(
+        &self,
+        dir: &Path,
+        image: &BaseImage,
+    ) -> Result<BTreeMap<String, String>, Fault> {
+        let nginx: BTreeSet<_> = self
+            .manifest
+            .plugins
             .values()
             .flat_map(|plugin| plugin.release.nginx.clone())
             .collect();
+        let of_image = nginx
+            .iter()
+            .filter_map(|setting| Some((setting.key.clone(), image.get(&setting.key)?.to_owned())));
+        let text = render_settings(&of_image.collect());
 
         // The agent's editor adds the nginx settings, as it does on a node.
         let change = ConfChange {
@@ -111,15 +147,6 @@ impl<'a> Tree<'a> {
         Ok(conf.to_map())
     }
 
-    /// [`Self::settings`] as `KONG_*` environment variables.
-    pub fn environment(&self, dir: &Path) -> Result<BTreeMap<String, String>, Fault> {
-        Ok(self
-            .settings(dir)?
-            .into_iter()
-            .map(|(key, value)| (variable(&key), value))
-            .collect())
-    }
-
     pub fn write_files(&self, dir: &Path) -> io::Result<()> {
         self.files
             .iter()
@@ -128,7 +155,7 @@ impl<'a> Tree<'a> {
 }
 
 /// Returns the files of one package and the scripts of its plugin server, by path in the export.
-fn lay_out_files(package: &Package) -> BTreeMap<String, File<'_>> {
+fn lay_out_files<'a>(package: &'a Package, socket_dir: &Path) -> BTreeMap<String, File<'a>> {
     let executables: Vec<_> = package
         .architectures()
         .into_iter()
@@ -148,7 +175,7 @@ fn lay_out_files(package: &Package) -> BTreeMap<String, File<'_>> {
         };
         files.insert(path, file);
     }
-    for (path, script) in servers::render_scripts(package) {
+    for (path, script) in servers::render_scripts(package, socket_dir) {
         let file = File {
             bytes: script.into_bytes().into(),
             mode: EXECUTABLE_MODE,
@@ -156,30 +183,6 @@ fn lay_out_files(package: &Package) -> BTreeMap<String, File<'_>> {
         files.insert(path, file);
     }
     files
-}
-
-/// The lines of kong.env, each as `NAME=VALUE`.
-pub fn format_assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
-    environment
-        .iter()
-        .map(|(name, value)| format_assignment(name, value))
-}
-
-fn format_assignment(name: &str, value: &str) -> String {
-    // kong.env must work in a shell and with `docker run --env-file`. A shell needs quotes around
-    // the Lua path, but Docker keeps them in the value. So write `";/dir/?.lua;;"`: under Docker,
-    // each quote is then a separate entry of the path, which matches no file.
-    if name == "KONG_LUA_PACKAGE_PATH" {
-        return format!("{name}=\";{value}\"");
-    }
-    let is_plain = value
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || ",._-/".contains(c));
-    if is_plain {
-        format!("{name}={value}")
-    } else {
-        format!("{name}='{}'", value.replace('\'', r"'\''"))
-    }
 }
 
 /// Writes a file that Kong's workers can read. The umask does not apply.
@@ -201,6 +204,7 @@ pub struct Target {
     dir: PathBuf,
     /// The path at which Kong will see the directory.
     pub lua_dir: PathBuf,
+    pub image: BaseImage,
     /// What an earlier export wrote there.
     former: Manifest,
 }
@@ -243,8 +247,18 @@ impl Target {
         Ok(Self {
             dir,
             lua_dir,
+            image: BaseImage::read()?,
             former: former.unwrap_or_default(),
         })
+    }
+
+    /// The plugins of the earlier export that `tree` lacks.
+    pub fn list_dropped(&self, tree: &Tree<'_>) -> Vec<&PluginName> {
+        self.former
+            .plugins
+            .keys()
+            .filter(|plugin| !tree.manifest.plugins.contains_key(plugin))
+            .collect()
     }
 
     /// Writes the export, unless that would overwrite a file that no export has written.

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::plan;
 use crate::commands::plugin::export::Release;
+use crate::commands::plugin::export::image::BaseImage;
 use crate::commands::plugin::export::tree::Tree;
 use crate::commands::plugin::machine_kong::render_conf;
 use crate::fail::Outcome;
@@ -33,7 +34,8 @@ impl<'a> Staged<'a> {
     /// The first of `releases` is the tried plugin.
     pub fn write(releases: &'a [Release], dir: PathBuf) -> Outcome<Self> {
         let loaded = &releases[0].loaded;
-        let tree = Tree::of(releases)?;
+        let socket_dir = None;
+        let tree = Tree::of(releases, socket_dir)?;
         tree.write_files(&dir)?;
         Ok(Self {
             loaded,
@@ -50,7 +52,7 @@ impl<'a> Staged<'a> {
 
     /// `variables` are for the servers of plugins in Go.
     pub fn setup(&self, config: &Value, variables: &BTreeMap<String, String>) -> Outcome<Setup> {
-        let mut settings = self.tree.settings(&self.dir)?;
+        let mut settings = self.tree.settings(&self.dir, &BaseImage::default())?;
         // The rehearsal starts the servers itself.
         settings.retain(|key, _| !key.starts_with("pluginserver_"));
         if !self.packages.iter().copied().any(may_use_bundled_plugins) {

@@ -1,0 +1,205 @@
+//! The settings that the image has before the export. kong.env overrides them, so it must repeat
+//! what they load.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use kctl_conf_editor::kong_conf::KongConf;
+use kctl_conf_editor::kong_conf::servers::{self, NAMES};
+use kctl_node_agent::gateway::installation::{locate, resolve};
+use kctl_node_agent::gateway::process::utf8_variables;
+use kctl_node_agent::gateway::scratch::inheritance::key_of;
+use kctl_package::native::is_loader;
+use kctl_package::{Package, module_name};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{PluginName, is_bundled};
+
+use crate::commands::plugin::machine_kong::render_settings;
+use crate::local::directory::find_lua_dirs;
+
+const LUA_PATH: &str = "lua_package_path";
+const C_PATH: &str = "lua_package_cpath";
+/// Where LuaRocks installs compiled modules.
+const BUILTIN_C_PATH: &str = "/usr/local/lib/lua/5.1/?.so";
+
+/// The default is Kong's own image, which sets nothing.
+#[derive(Clone, Debug, Default)]
+pub struct BaseImage {
+    settings: BTreeMap<String, String>,
+}
+
+impl BaseImage {
+    /// Reads the `KONG_*` variables of this process, and the kong.conf at Kong's default place.
+    pub fn read() -> Result<Self, Fault> {
+        let mut settings = read_conf(&locate::conf())?;
+        let variables = utf8_variables(env::vars_os());
+        settings.extend(
+            variables.filter_map(|(name, value)| Some((key_of(&name)?, value.replace('\n', " ")))),
+        );
+        settings.retain(|_, value| !value.trim().is_empty());
+        Ok(Self { settings })
+    }
+
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.settings.get(key).map(String::as_str)
+    }
+
+    /// The names in `plugins`.
+    pub fn plugins(&self) -> Vec<&str> {
+        split_list(self.get("plugins").unwrap_or("bundled"))
+    }
+
+    /// The image's plugin servers, except those of the `replaced` plugins.
+    pub fn servers_except(&self, replaced: &[&PluginName]) -> Vec<&str> {
+        let mut names = split_list(self.get(NAMES).unwrap_or_default());
+        for plugin in replaced {
+            let server = self.find_server(plugin);
+            names.retain(|name| *name != plugin.as_str() && Some(*name) != server.as_deref());
+        }
+        names
+    }
+
+    fn find_server(&self, plugin: &PluginName) -> Option<String> {
+        let conf = KongConf::parse(render_settings(&self.settings).as_bytes()).ok()?;
+        conf.users_server(plugin.as_str())
+    }
+
+    /// The image's Lua path, with `dir` before it.
+    pub fn lua_path_with(&self, dir: &Path) -> String {
+        let own = ["?.lua", "?/init.lua"].map(|template| format!("{}/{template}", dir.display()));
+        let base = self.get(LUA_PATH).unwrap_or_default().trim_matches('"');
+        // The kong.env of an earlier export begins with one semicolon. Two stand for Lua's defaults.
+        let base = base.strip_prefix(';').unwrap_or(base);
+        let others = base
+            .split(';')
+            .filter(|entry| own.iter().all(|own| own != entry));
+        let entries = Vec::from_iter(own.iter().map(String::as_str).chain(others));
+        format!("{};;", entries.join(";").trim_end_matches(';'))
+    }
+
+    /// The file that the image's Kong loads for a module.
+    pub fn find_module(&self, module: &str) -> Option<PathBuf> {
+        let directory = env::current_dir().unwrap_or_default();
+        let paths = [
+            self.get(LUA_PATH),
+            Some(resolve::BUILTIN_LUA_PATH),
+            self.get(C_PATH),
+            Some(BUILTIN_C_PATH),
+        ];
+        paths
+            .into_iter()
+            .find_map(|path| resolve::resolve(path?, &directory, module))
+    }
+
+    /// The modules of `package` that the image has with other content, outside `lua_dir`.
+    pub fn list_replaced_modules(&self, package: &Package, lua_dir: &Path) -> Vec<String> {
+        let mut modules = Vec::new();
+        for extra in package
+            .extras
+            .iter()
+            .filter(|extra| !is_loader(&extra.bytes))
+        {
+            let module = module_name(&extra.entry.path);
+            let file = self
+                .find_module(&module)
+                .filter(|file| !file.starts_with(lua_dir));
+            if file
+                .and_then(|file| fs::read(file).ok())
+                .is_some_and(|bytes| bytes != extra.bytes)
+            {
+                modules.push(module);
+            }
+        }
+        modules
+    }
+
+    /// The directory of a plugin in Lua that the image has.
+    pub fn find_plugin(&self, plugin: &str) -> Option<PathBuf> {
+        let directory = env::current_dir().unwrap_or_default();
+        let handler =
+            resolve::find_handler(self.get(LUA_PATH).unwrap_or_default(), &directory, plugin)?;
+        handler.parent().map(Path::to_owned)
+    }
+
+    /// Says which copy of a plugin Kong will no longer run, if the image has one outside `lua_dir`.
+    pub fn describe_replaced(&self, plugin: &PluginName, lua_dir: &Path) -> Option<String> {
+        let Some(server) = self.find_server(plugin) else {
+            let dir = self
+                .find_plugin(plugin.as_str())
+                .filter(|dir| !dir.starts_with(lua_dir))?;
+            return Some(format!("the image's {plugin} in {}", dir.display()));
+        };
+        let command = self
+            .get(&servers::key(&server, "start_cmd"))
+            .unwrap_or(&server);
+        (!Path::new(command).starts_with(lua_dir)).then(|| {
+            format!(
+                "the image's server `{command}`; give its options with --server-args and --priority"
+            )
+        })
+    }
+
+    /// The part of the image that a test of new plugins needs. The image's other plugins and
+    /// settings may need a database or files that only the final container has.
+    pub fn for_test(&self) -> Self {
+        let mut settings = self.settings.clone();
+        settings.retain(|key, _| {
+            [LUA_PATH, C_PATH, "nginx_main_env"].contains(&key.as_str())
+                || key.ends_with("_lua_shared_dict")
+        });
+
+        // A new plugin may refer to the tables of another.
+        let has_tables = |name: &&str| {
+            !is_bundled(name)
+                && self
+                    .find_plugin(name)
+                    .is_some_and(|dir| dir.join("daos.lua").is_file())
+        };
+        let plugins = Vec::from_iter(
+            ["bundled"]
+                .into_iter()
+                .chain(self.plugins().into_iter().filter(has_tables)),
+        );
+        settings.insert("plugins".into(), plugins.join(","));
+        Self { settings }
+    }
+
+    pub fn into_settings(self) -> BTreeMap<String, String> {
+        self.settings
+    }
+}
+
+fn split_list(list: &str) -> Vec<&str> {
+    list.split(',')
+        .map(str::trim)
+        .filter(|name| !matches!(*name, "" | "off"))
+        .collect()
+}
+
+fn read_conf(path: &Path) -> Result<BTreeMap<String, String>, Fault> {
+    // A file that kctl manages belongs to a node, not to an image.
+    if !find_lua_dirs(path).is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let text = match fs::read(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            eprintln!(
+                "▲ kong.env may override settings of {}, which is unreadable: {error}",
+                path.display()
+            );
+            Vec::new()
+        }
+        text => text.unwrap_or_default(),
+    };
+    let conf = KongConf::parse(&text).map_err(|failure| {
+        Fault::new(
+            Code::CONF_UNPARSABLE,
+            format!("{}: {}", path.display(), failure.message),
+        )
+        .hint("correct the file; kong.env has to repeat its plugins")
+    })?;
+    Ok(conf.to_map())
+}

@@ -100,7 +100,7 @@ pub fn operations(which: Operations) -> ArgValueCandidates {
         let ids = list.iter().map(|operation| {
             let help = format!(
                 "{} {} {}, {}",
-                operation.kind,
+                operation.verb(),
                 operation.plugins.join(","),
                 operation.version,
                 operation.phase

@@ -109,7 +109,7 @@ fn table(operations: &[OperationView], wide: bool) -> Table {
     let row = |operation: &OperationView| {
         vec![
             operation.id.clone(),
-            operation.kind.clone(),
+            operation.verb().to_owned(),
             operation.plugins.join(","),
             operation.version.clone(),
             format!("{} {}", describe::phase_symbol(operation), operation.phase),

@@ -54,7 +54,12 @@ pub fn collect_lines(views: &[OperationView]) -> Vec<Line> {
 }
 
 fn start_line(view: &OperationView) -> Line {
-    let request = format!("{} {} {}", view.kind, view.plugins.join(","), view.version);
+    let request = format!(
+        "{} {} {}",
+        view.verb(),
+        view.plugins.join(","),
+        view.version
+    );
     Line {
         at: view.created_at,
         what: request.trim().into(),

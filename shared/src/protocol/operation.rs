@@ -5,10 +5,12 @@
 //! the plugin in Kong, and a *scan* searches Kong for those. A plugin is *listed* if `plugins` in
 //! kong.conf names it. `word_enum!` gives each variant the word that stands for it in the API.
 
+use std::cmp::Ordering;
+
 use serde::{Deserialize, Serialize};
 
-use crate::proto::v1::{NodeStepView, OperationView, StepView};
-use crate::word_enum;
+use crate::proto::v1::{NodeStepView, OperationView, RevisionView, StepView};
+use crate::{version, word_enum};
 
 word_enum! {
     #[derive(Serialize, Deserialize)]
@@ -122,6 +124,11 @@ impl OperationView {
         self.kind == Self::REHEARSAL_KIND
     }
 
+    /// The kind as people call it, which may be `downgrade`.
+    pub fn verb(&self) -> &str {
+        name_change(&self.kind, &self.previous_version, &self.version)
+    }
+
     pub fn has_ended(&self) -> bool {
         Phase::parse(&self.phase).is_some_and(Phase::has_ended)
     }
@@ -133,6 +140,29 @@ impl OperationView {
 
     pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &StepView> {
         self.steps.iter().filter(move |step| step.name == kind)
+    }
+}
+
+impl RevisionView {
+    /// Like [`OperationView::verb`]. `history` has the plugin's revisions in this group.
+    pub fn verb(&self, history: &[Self]) -> &str {
+        let previous = history
+            .iter()
+            .find(|other| other.revision + 1 == self.revision);
+        match previous {
+            Some(previous) => name_change(&self.what, &previous.version, &self.version),
+            None => &self.what,
+        }
+    }
+}
+
+/// The API calls every replacement of a release an upgrade, whatever its direction.
+fn name_change<'a>(kind: &'a str, from: &str, to: &str) -> &'a str {
+    let goes_back = version::compare(to, from) == Some(Ordering::Less);
+    if goes_back && kind == OperationKind::Upgrade.as_str() {
+        "downgrade"
+    } else {
+        kind
     }
 }
 

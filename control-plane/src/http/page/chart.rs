@@ -109,7 +109,8 @@ impl Axis {
 }
 
 impl<'a> Chart<'a> {
-    pub fn new(operation: &'a OperationView, request: &PageRequest) -> Self {
+    /// `None` if no error is recorded around the rollout.
+    pub fn new(operation: &'a OperationView, request: &PageRequest) -> Option<Self> {
         // Rounded up, so that the current slot is not drawn as future.
         let now = slot_start(Timestamp::now().0) + SLOT_MS;
         let rollout = rollout_period(operation, now);
@@ -120,6 +121,9 @@ impl<'a> Chart<'a> {
             .map(|index| sum_errors(&history, axis.column_period(index)))
             .collect();
         let highest = errors_by_column.iter().copied().max().unwrap_or_default();
+        if highest == 0 {
+            return None;
+        }
         let mut columns = Vec::new();
         for (index, errors) in errors_by_column.into_iter().enumerate() {
             if errors > 0 {
@@ -131,7 +135,7 @@ impl<'a> Chart<'a> {
             }
         }
 
-        Self {
+        Some(Self {
             operation,
             from: Moment::at(axis.from),
             to: Moment::at(axis.to),
@@ -146,7 +150,7 @@ impl<'a> Chart<'a> {
                 ("during", total(&history, rollout.clone(), now)),
                 ("after", total(&history, rollout.end..axis.to, now)),
             ],
-        }
+        })
     }
 }
 

@@ -54,8 +54,12 @@ fn peak_requests_per_node(side: &TrafficRow<'_>) -> u64 {
     peak.unwrap_or_default().div_ceil(node_count(side))
 }
 
-/// A column with `peak` requests per node fills the chart's height.
+/// A column with `peak` requests per node fills the chart's height. Without requests, there is no
+/// chart.
 fn draw_columns(side: &TrafficRow<'_>, peak: u64) -> Vec<Column> {
+    if peak_requests_per_node(side) == 0 {
+        return Vec::new();
+    }
     let full_scale = peak * node_count(side);
     let height = |count: u64| {
         count

@@ -1,11 +1,15 @@
-//! The dashboard's page `/nodes/{id}`: one node with its problems, plugins, errors and events.
+//! The dashboard's page `/nodes/{id}`: one node with its problems, running operations, plugins,
+//! errors and events.
 
 use std::cmp::Reverse;
 
 use askama::Template;
 use kctl_shared::fault::Fault;
-use kctl_shared::operation_log;
-use kctl_shared::proto::v1::{AuditRequest, GetNodeRequest, NodeView};
+use kctl_shared::operation::{NodeResult, StepPhase};
+use kctl_shared::operation_log::step_title;
+use kctl_shared::proto::v1::{
+    AuditRequest, GetNodeRequest, NodeStepView, NodeView, OperationView, StepView,
+};
 use kctl_shared::reach::state_on;
 use prost_types::Timestamp;
 
@@ -17,14 +21,18 @@ use super::code::CodeLink;
 use super::link::{self, Buttons};
 use super::matrix::kong_state;
 use super::moment::{Moment, millis};
+use super::operation::{OperationCard, phase_badge};
 use super::request::Cached;
 use super::summary::operation_title;
 use super::{Content, Page, PageRequest};
 use crate::http::lookup;
+use crate::state::CONTROL_PLANE;
 use crate::state::model::DETAILED_OPERATIONS;
 
 /// Newest events that the page shows.
 const MAX_EVENTS: usize = 50;
+/// Running operations that get a card. The events list the others too.
+const MAX_RUNNING: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Node {
@@ -48,8 +56,16 @@ struct NodePage<'a> {
     kong: StateBadge<'a>,
     buttons: Buttons,
     attention: Attention<'a>,
+    running: Vec<RunningOperation<'a>>,
     detail: &'a Result<NodeView, Fault>,
     events: Vec<Event>,
+}
+
+/// An operation that includes the node. Its card has the traffic, the pause and the buttons.
+struct RunningOperation<'a> {
+    /// How far it is on this node.
+    progress: String,
+    card: OperationCard<'a>,
 }
 
 struct Event {
@@ -99,6 +115,7 @@ impl Page for Node {
             kong: kong_state(node),
             buttons,
             attention: Attention::new(problems),
+            running: list_running(request, &node.id),
             detail,
             events: events(request, &node.id),
         };
@@ -108,15 +125,81 @@ impl Page for Node {
     }
 }
 
+fn list_running<'a>(request: &'a PageRequest, node: &str) -> Vec<RunningOperation<'a>> {
+    request
+        .running_operations()
+        .filter(|operation| !list_steps(operation, node).is_empty())
+        .take(MAX_RUNNING)
+        .map(|operation| RunningOperation {
+            progress: describe_progress(operation, node),
+            card: OperationCard::new(operation, request),
+        })
+        .collect()
+}
+
+/// The steps that include the node, each with the node's part in it.
+fn list_steps<'a>(
+    operation: &'a OperationView,
+    node: &str,
+) -> Vec<(&'a StepView, &'a NodeStepView)> {
+    operation
+        .steps
+        .iter()
+        .filter_map(|step| Some((step, step.nodes.iter().find(|part| part.node == node)?)))
+        .collect()
+}
+
+/// The node's first unfinished step, or else its last, e.g. `enable wave 1 verified`.
+fn describe_progress(operation: &OperationView, node: &str) -> String {
+    let mut steps = list_steps(operation, node);
+    steps.retain(|(step, part)| {
+        part.finished_at.is_some()
+            || step.phase == StepPhase::Running
+            || step.phase == StepPhase::Pending
+    });
+    let unfinished = steps.iter().find(|(_, part)| part.finished_at.is_none());
+    match unfinished.or(steps.last()) {
+        Some((step, part)) => format!("{} {}", step_title(step), part.status),
+        None => "unchanged".to_owned(),
+    }
+}
+
+/// One event for a whole operation: its result, and what went wrong on this node.
+fn summarize_operation(operation: &OperationView, node: &str) -> Event {
+    let mut event = Event {
+        at: operation.finished_at.or(operation.created_at),
+        operation: operation.id.clone(),
+        source: operation_title(operation),
+        what: phase_badge(operation).text.to_owned(),
+        code: String::new(),
+        message: operation.reason.clone(),
+    };
+    let setback = list_steps(operation, node)
+        .into_iter()
+        .find(|(_, part)| part.status == NodeResult::Failed || part.status == NodeResult::Excused);
+    if let Some((step, part)) = setback {
+        event.what = format!(
+            "{}; {} here in {}",
+            event.what,
+            part.status,
+            step_title(step)
+        );
+        event.code.clone_from(&part.code);
+        event.message.clone_from(&part.message);
+    }
+    event
+}
+
 /// What operations and people did to the node, newest first.
 fn events(request: &PageRequest, node: &str) -> Vec<Event> {
     let mut events = Vec::new();
 
-    // Changes outside of operations come from the audit log.
+    // Changes outside of operations come from the audit log, without the leader's bookkeeping.
     let records = request.reads().audit(&AuditRequest::default()).records;
     for record in records
         .into_iter()
         .filter(|record| record.node == node && record.operation.is_empty())
+        .filter(|record| record.who != CONTROL_PLANE)
     {
         events.push(Event {
             at: record.created_at,
@@ -131,20 +214,7 @@ fn events(request: &PageRequest, node: &str) -> Vec<Event> {
     // The others come from the running operations, and the ended ones that still have details.
     let limit = DETAILED_OPERATIONS + request.view.operations.len();
     for operation in request.reads().operation_outlines(limit, Some(node)) {
-        let lines = operation_log::collect_lines(std::slice::from_ref(&operation));
-        events.extend(
-            lines
-                .into_iter()
-                .filter(|line| line.node == node)
-                .map(|line| Event {
-                    at: line.at,
-                    operation: operation.id.clone(),
-                    source: operation_title(&operation),
-                    what: format!("{} {}", line.step, line.what),
-                    code: line.code,
-                    message: line.message,
-                }),
-        );
+        events.push(summarize_operation(&operation, node));
     }
 
     // Reverse before the stable sort, so that events with the same time are newest first too.

@@ -24,10 +24,11 @@ use super::configs::{Configs, ConfigsSource};
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
+use super::operations::OperationTable;
 use super::request::Cached;
 use super::{Content, Page, PageRequest};
 
-/// The newest rollouts get a chart.
+/// The newest rollouts get a chart, if they have errors.
 const MAX_CHARTS: usize = 5;
 /// Most problems and releases on the page.
 const MAX_ROWS: usize = 20;
@@ -51,6 +52,8 @@ struct PluginPage<'a> {
     buttons: Buttons,
     problems: Option<Attention<'a>>,
     running: Option<OperationCard<'a>>,
+    /// The newest operation, if it failed. The history has only successes.
+    failed: Option<OperationTable<'a>>,
     on_nodes: Vec<NodeCount<'a>>,
     charts: Vec<Chart<'a>>,
     configs: Configs,
@@ -76,6 +79,7 @@ struct ReleaseRow<'a> {
 
 struct RevisionRow<'a> {
     revision: &'a RevisionView,
+    verb: &'a str,
     /// Address of its differences to the revision before.
     diff: Option<String>,
     /// Address of the page that restores this revision, if the viewer may do that now.
@@ -174,12 +178,19 @@ impl Page for Plugin {
             },
             problems: problems(request, group),
             running: running.map(|operation| OperationCard::new(operation, request)),
+            failed: subject
+                .operations
+                .first()
+                .filter(|operation| operation.has_ended() && operation.error.is_some())
+                .map(|operation| OperationTable {
+                    operations: std::slice::from_ref(operation),
+                }),
             on_nodes: count_nodes(request, group),
             charts: subject
                 .operations
                 .iter()
                 .take(MAX_CHARTS)
-                .map(|operation| Chart::new(operation, request))
+                .filter_map(|operation| Chart::new(operation, request))
                 .collect(),
             configs,
             history: history_rows(name, &subject, may_change),
@@ -229,6 +240,7 @@ fn history_rows<'a>(
         let number = revision.revision.to_string();
         rows.push(RevisionRow {
             revision,
+            verb: revision.verb(&subject.history),
             diff: previous
                 .filter(|previous| !previous.pruned && !revision.pruned)
                 .and_then(|previous| link::diff(name, group, &previous.digest, &revision.digest)),

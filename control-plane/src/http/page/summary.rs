@@ -119,7 +119,7 @@ fn running(view: &StatusView) -> impl Iterator<Item = &OperationView> {
 pub(super) fn operation_title(operation: &OperationView) -> String {
     format!(
         "{} {} {}",
-        operation.kind,
+        operation.verb(),
         operation.plugins.join(", "),
         operation.version
     )

@@ -80,7 +80,9 @@ fn describe_heading(view: &OperationView) -> String {
     let mark = phase_symbol(view);
     let mut out = format!(
         "{} {plugins} {}   {mark} {}\n",
-        view.kind, view.version, view.phase
+        view.verb(),
+        view.version,
+        view.phase
     );
     if let Some(line) = describe_rollback(view) {
         out.push_str(&format!("↺ {line}\n"));

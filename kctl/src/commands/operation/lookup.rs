@@ -95,7 +95,7 @@ fn changes_plugin(view: &OperationView, plugin: &str) -> bool {
 fn summarize(view: &OperationView) -> String {
     format!(
         "{} {} {} in group {}, {}",
-        view.kind,
+        view.verb(),
         view.plugins.join(","),
         view.version,
         view.group,

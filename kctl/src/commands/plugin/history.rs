@@ -30,7 +30,7 @@ fn table(revisions: &[RevisionView], wide: bool) -> Table {
         let what = if revision.undo_to > 0 {
             format!("{} to {}", revision.what, revision.undo_to)
         } else {
-            revision.what.clone()
+            revision.verb(revisions).to_owned()
         };
         let note = if revision.pruned { " (pruned)" } else { "" };
         vec![

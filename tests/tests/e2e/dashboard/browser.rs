@@ -132,12 +132,28 @@ fn a_rollout_is_followed_promoted_and_undone() {
     browser.click("CANARY_PAUSED");
     browser.wait_for_text("main", "kctl explain CANARY_PAUSED");
     browser.check_layout("code");
+    assert_canary_page_shows_rollout(&cluster, &browser, &id);
     browser.open_path("/");
 
     promote_canary(&cluster, &browser, &id);
     undo_upgrade(&cluster, &browser);
+    browser.open_path("/plugins/shown");
+    assert_eq!(browser.text(".chart"), "", "no release had errors");
     assert_audit_page_shows_actions(&cluster, &browser);
     assert_eq!(browser.take_errors(), [] as [serde_json::Value; 0]);
+}
+
+fn assert_canary_page_shows_rollout(cluster: &Cluster, browser: &Browser, id: &str) {
+    let operation = cluster.operation(id);
+    let steps = operation["steps"].as_array().unwrap();
+    let first_wave = steps.iter().find(|step| step["name"] == "enable").unwrap();
+    let canary = str_field(&first_wave["nodes"][0], "node");
+
+    browser.open_path(&format!("/nodes/{canary}"));
+    browser.wait_for_text("main", "On this node: enable wave 1 verified");
+    browser.wait_for_text(".evidence", "new 1.1.0");
+    browser.wait_for_text(".waits", "CANARY_PAUSED");
+    browser.check_layout("canary");
 }
 
 /// Promotes the canary. The preview offers the equivalent command for copying.
@@ -189,7 +205,10 @@ fn undo_upgrade(cluster: &Cluster, browser: &Browser) {
         "kctl plugin undo shown --to 1 --all-nodes",
         "back again",
     );
-    browser.wait_for_text(".operation header", "shown 1.0.0 from 1.1.0 ✔ Succeeded");
+    browser.wait_for_text(
+        ".operation header",
+        "downgrade shown 1.0.0 from 1.1.0 ✔ Succeeded",
+    );
     wait_until_served(&cluster.nodes(), Some("1.0.0"));
 }
 
@@ -292,7 +311,10 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         "#setting",
         &format!("plugins = bundled,moody From {}", str_field(&node, "conf")),
     );
-    browser.wait_for_text(".log td", "install moody 1.0.0 enable wave");
+    browser.wait_for_text(".log td", "install moody 1.0.0 Succeeded");
+    let events = browser.text(".log");
+    assert_eq!(events.matches("upgrade moody 2.0.0").count(), 1, "{events}");
+    assert!(!events.contains("config.applier"), "{events}");
     browser.check_layout("node");
     for page in [
         "nodes",

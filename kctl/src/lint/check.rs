@@ -1,6 +1,7 @@
 //! Lints one package: builds the job for the isolated child process that runs the plugin's Lua, and
 //! makes a report of that child's messages.
 
+use kctl_package::native::is_loader;
 use kctl_package::{KnownKong, LoadedPackage};
 use kctl_shared::codes::Code;
 
@@ -56,12 +57,14 @@ pub fn check_package(
     let mut priority = None;
     let mut last_module = None;
     let mut needs = Vec::new();
+    let mut death = output.death;
     for line in output.lines {
         match line {
             ChildMessage::Found(raw) => raw_findings.push(raw),
             ChildMessage::Needs(module) if !needs.contains(&module) => needs.push(module),
             ChildMessage::Priority(value) => priority = value,
             ChildMessage::Loading(module) => last_module = Some(module),
+            ChildMessage::Judged => death = None,
             _ => {}
         }
     }
@@ -79,7 +82,7 @@ pub fn check_package(
             raw.file.clone_from(&file);
         }
     }
-    if let Some(death) = output.death {
+    if let Some(death) = death {
         let rule = match death {
             Death::OutOfTime => Code::LOAD_ENDLESS,
             _ => Code::LOAD_CRASHED,
@@ -112,7 +115,11 @@ pub(super) fn build_job<'a>(
     // This includes the modules beside the plugin, under the paths at which Lua would find them.
     let mut files = Vec::new();
     let mut contents = Vec::new();
-    for (key, bytes) in package.installed_files() {
+    // The linter imitates a compiled module, so it must not run its loader.
+    for (key, bytes) in package
+        .installed_files()
+        .filter(|(_, bytes)| !is_loader(bytes))
+    {
         files.push(FileHeader {
             chunk: user_path(loaded, &key),
             key,

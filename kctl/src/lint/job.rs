@@ -59,6 +59,9 @@ pub enum ChildMessage {
     Inspected(String),
     /// The values of a rockspec, or the code and message of its error.
     Rockspec(Result<RockspecGlobals, (Code, String)>),
+    /// The verdict is complete, and only slips follow. If the child dies now, the plugin is not
+    /// the cause.
+    Judged,
     /// The last line of a complete output.
     Done,
 }

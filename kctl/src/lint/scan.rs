@@ -1,9 +1,9 @@
 //! Scans a plugin's source text without running it: which modules it requires, and what it may do
 //! to its node.
 //!
-//! This finds problems in code that loading does not run. A `require` is *optional* inside a
-//! `pcall`, *conditional* inside a branch, and *deferred* inside a function. A file's *key* is its
-//! path below the Lua root.
+//! This finds problems in code that loading does not run. A `require` is *optional* in or after a
+//! `pcall` of its module, *conditional* inside a branch, and *deferred* inside a function. A file's
+//! *key* is its path below the Lua root.
 
 mod versions;
 
@@ -49,7 +49,7 @@ impl<'a> Sources<'a> {
     }
 
     /// The start of the names of the plugin's own modules.
-    fn module_prefix(&self) -> String {
+    pub fn module_prefix(&self) -> String {
         format!("kong.plugins.{}.", self.job.plugin)
     }
 
@@ -60,6 +60,17 @@ impl<'a> Sources<'a> {
         paths
             .iter()
             .find_map(|path| self.scans.get_key_value(path.as_str()).map(|(key, _)| *key))
+    }
+
+    /// Whether the release has the module, in Lua or as a compiled library.
+    fn is_packed(&self, module: &str) -> bool {
+        let library = format!("{}.so", module.replace('.', "/"));
+        self.find_file(module).is_some() || self.job.files.iter().any(|file| file.key == library)
+    }
+
+    /// The files that the plugin requires by a constant name, on any path.
+    pub fn reachable_files(&self) -> BTreeSet<&'a str> {
+        self.reachable_by(|_, _| true)
     }
 
     /// The files that the plugin cannot work without. A `require` inside a function counts only in
@@ -129,7 +140,7 @@ impl<'a> Sources<'a> {
         kong_includes: &dyn Fn(&str) -> bool,
         has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        let reachable = self.reachable_by(|_, _| true);
+        let reachable = self.reachable_files();
         let mut findings = Vec::new();
         let mut reported = BTreeSet::new();
         for (file, scan) in &self.scans {
@@ -208,7 +219,7 @@ impl<'a> Sources<'a> {
         optional: bool,
         kong_includes: &dyn Fn(&str) -> bool,
     ) -> Option<(Code, String)> {
-        if self.find_file(module).is_some() {
+        if self.is_packed(module) {
             return None;
         }
 

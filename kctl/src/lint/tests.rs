@@ -4,7 +4,9 @@
 //! expected code. [`NO_FINDING`] stands in for the code if the linter must report nothing.
 
 mod doubt;
+mod modules;
 mod schemas;
+mod slips;
 
 use std::cell::RefCell;
 use std::rc::Rc;

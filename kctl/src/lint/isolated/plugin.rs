@@ -21,6 +21,7 @@ use super::LineSink;
 use super::vm::{self, Budget};
 use crate::lint::job::{ChildMessage, FileHeader, PluginJob, RawFinding};
 use crate::lint::scan::Sources;
+use crate::lint::slips::{self, Facts};
 use crate::lint::target::KongTarget;
 
 /// Limit for each loaded module. Plugins need some thousands.
@@ -32,7 +33,8 @@ const JUDGE: &str = include_str!("../lua/judge.lua");
 pub const INSPECT: &str = include_str!("../lua/inspect.lua");
 pub const VALUES: &str = include_str!("../lua/values.lua");
 /// The linter's own modules. All others are shared with the stand-in Kong.
-const OWN_MODULES: [(&str, &str); 5] = [
+const OWN_MODULES: [(&str, &str); 6] = [
+    ("facts", include_str!("../lua/facts.lua")),
     ("describing", include_str!("../lua/describing.lua")),
     ("checks", include_str!("../lua/checks.lua")),
     ("doubt", include_str!("../lua/doubt.lua")),
@@ -48,6 +50,8 @@ struct LoadedVm {
     kong_includes: Function,
     /// Its keys are the files whose main chunk ran to its end.
     executed_files: Table,
+    /// The table of `lua/facts.lua`, if judge.lua ran to its end.
+    facts: Option<Table>,
 }
 
 /// Reports all findings about the plugin.
@@ -84,6 +88,21 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
             sink(ChildMessage::Found(finding));
         }
     }
+
+    sink(ChildMessage::Judged);
+    if let Some(Ok(facts)) = vm.facts.as_ref().map(read_facts) {
+        for finding in slips::find(job, &files, &sources, &facts, &has_run) {
+            sink(ChildMessage::Found(finding));
+        }
+    }
+}
+
+fn read_facts(table: &Table) -> mlua::Result<Facts> {
+    Ok(Facts {
+        valid_files: table.get("valid_files")?,
+        globals: table.get("globals")?,
+        fields: table.get("fields")?,
+    })
 }
 
 /// Wraps `sink` for the findings that arise while the plugin loads. The wrapper makes a syntax
@@ -181,6 +200,7 @@ fn run(
     Ok(LoadedVm {
         kong_includes: environment.get("listed")?,
         executed_files: environment.get("ran")?,
+        facts: environment.get("facts")?,
         _lua: lua,
     })
 }

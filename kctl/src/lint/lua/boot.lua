@@ -358,8 +358,12 @@ local function new_kong_standin(name)
   )
 end
 
--- A loader for a module that is not in the release, or nil.
+-- A loader for a module that is not among the release's Lua files, or nil.
 local function resolve(dotted)
+  if host.file(gsub(dotted, "%.", "/") .. ".so") then
+    doubt.raise(doubt.TOUCHED, dotted)
+    return new_standin
+  end
   if sub(dotted, 1, #own_prefix) == own_prefix then
     return nil
   end

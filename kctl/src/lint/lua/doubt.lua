@@ -14,6 +14,8 @@ local M = {
   -- The code got a plain value that is made up, or missed one. Anything that it builds may be wrong.
   GUESSED = 2,
   level = 0,
+  -- Whether code has looped over a stand-in. A list that it built that way lacks entries.
+  has_listed_standin = false,
 }
 
 function M.raise(level, cause)
@@ -96,12 +98,14 @@ for event, result in
       return states[self].name
     end,
     __pairs = function(self)
+      M.has_listed_standin = true
       return next, states[self].given, nil
     end,
     __concat = function(left, right)
       return tostring(left) .. tostring(right)
     end,
     __len = function()
+      M.has_listed_standin = true
       return 0
     end,
     __lt = function()
@@ -140,6 +144,7 @@ do
       and function(...)
         local first, second = ...
         if states[first] or states[second] then
+          M.has_listed_standin = M.has_listed_standin or name == "ipairs" or name == "next" or name == "unpack"
           guess_if_standin(first)
           guess_if_standin(second)
         end

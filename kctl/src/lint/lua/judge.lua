@@ -12,6 +12,7 @@ local host, env, meta, parse_version = ...
 local kong_version, null = host.kong.number, host.null
 local raw_xpcall, doubt = env.raw_xpcall, env.doubt
 local find_unknown_fields = host.prelude("own:checks")(doubt)
+local facts = host.prelude("own:facts")(doubt)
 local prefix = "kong.plugins." .. host.plugin .. "."
 
 local function parse_location(message)
@@ -357,12 +358,17 @@ local function check_schema()
     )
   end
 
+  -- Read before the check, whose own loops do not count.
+  local is_complete = not doubt.has_listed_standin
   local errors = run_check("schema", meta.plugin, schema)
   if not errors then
     return
   end
   if #errors == 0 then
     check_entity_checks("schema", schema, meta.inherited)
+    if is_complete then
+      raw_xpcall(facts.add_schema, tostring, schema)
+    end
   end
   -- Kong 1.0 only warned about errors in a new-style schema.
   if #errors > 0 then
@@ -612,6 +618,7 @@ local function check_all_files()
   for _, file in ipairs(host.files) do
     local text, chunk = host.file(file)
     local compiled, err = host.compile(text, chunk)
+    facts.valid_files[file] = compiled and true
     if not compiled then
       if not reported[file] then
         local _, line = parse_location(err)
@@ -621,6 +628,7 @@ local function check_all_files()
       -- A file that calls `module(...)` was skipped above: its assignments go into that module.
       local listed, list, first = {}, {}, nil
       find_global_writes(compiled, write_opcode, function(name, line)
+        facts.globals[name] = true
         if not listed[name] and not env.globals[name] then
           listed[name] = true
           list[#list + 1] = name
@@ -655,3 +663,5 @@ for _, other in ipairs(env.foreign) do
   host.foreign(other.name, other.optional)
 end
 check_all_files()
+facts.add_globals()
+env.facts = facts

@@ -35,7 +35,7 @@ impl Sources<'_> {
         };
         belongs_to_kong
             && !self.job.known.has_module(module)
-            && self.find_file(module).is_none()
+            && !self.is_packed(module)
             && self.job.beside.iter().all(|(beside, _)| beside != module)
     }
 
@@ -70,7 +70,7 @@ impl Sources<'_> {
     }
 
     /// Whether one of the files requires a module by a computed name, without a `pcall`.
-    fn has_computed_require(&self, files: &BTreeSet<&str>) -> bool {
+    pub fn has_computed_require(&self, files: &BTreeSet<&str>) -> bool {
         self.scans
             .iter()
             .filter(|(file, _)| files.contains(**file))

@@ -1,0 +1,204 @@
+//! Finds the slips that Kong does not report when it loads a plugin: a near miss of a phase, of a
+//! name in the PDK or of a field of the schema, and a read of an undefined global.
+//!
+//! [`parser`] turns the files into a [`program`], and [`flow`] computes the values of its
+//! expressions. A wrong warning is worse than a missing one, so any doubt means silence.
+
+mod flow;
+mod globals;
+mod parser;
+mod pdk;
+mod program;
+mod spelling;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::codes::Code;
+
+use self::flow::{Flow, Value};
+use self::program::{Access, Kind, Node, NodeId, Program};
+use self::spelling::find_closest;
+use super::job::{PluginJob, RawFinding};
+use super::scan::Sources;
+
+/// Larger files are data or generated code.
+const MAX_FILE_BYTES: usize = 256 << 10;
+
+/// The fields that Kong adds to each configuration.
+const ADDED_FIELDS: [&str; 10] = [
+    "route_id",
+    "service_id",
+    "consumer_id",
+    "consumer_group_id",
+    "api_id",
+    "plugin_instance_name",
+    "__plugin_id",
+    "__ws_id",
+    "__key__",
+    "__seq__",
+];
+
+/// The results of loading the plugin, from `lua/facts.lua`.
+#[derive(Debug)]
+pub struct Facts {
+    /// The files that LuaJIT compiles.
+    pub valid_files: BTreeSet<String>,
+    /// The globals of Kong, and those that a file of the release sets.
+    pub globals: BTreeSet<String>,
+    /// The names in each record of the schema, by its path: `config.rules.*`. An array or a map
+    /// has no names.
+    pub fields: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// `has_run` tells whether a file ran when the linter loaded the plugin.
+pub fn find(
+    job: &PluginJob,
+    files: &[Vec<u8>],
+    sources: &Sources<'_>,
+    facts: &Facts,
+    has_run: &dyn Fn(&str) -> bool,
+) -> Vec<RawFinding> {
+    let reachable = sources.reachable_files();
+    let is_used = |file: &str| reachable.contains(file) || has_run(file);
+    let is_own = |file: &str| file.starts_with("kong/");
+    let mut program = Program::default();
+    for (header, source) in job.files.iter().zip(files) {
+        let file = header.key.as_str();
+        if (is_own(file) || is_used(file))
+            && facts.valid_files.contains(file)
+            && source.len() <= MAX_FILE_BYTES
+        {
+            parser::add_file(&mut program, file, source);
+        }
+    }
+
+    let module_prefix = sources.module_prefix();
+    let mut flow = Flow::solve(&program, facts, &module_prefix);
+    let mut findings = Vec::new();
+    for node in &program.nodes {
+        findings.extend(check_phase(&program, &mut flow, node));
+    }
+    findings.extend(
+        program
+            .nodes
+            .iter()
+            .filter_map(|node| check_member(&program, &flow, facts, node)),
+    );
+
+    let has_computed_require = sources.has_computed_require(&reachable);
+    // Tests and libraries are written for other environments too, with other globals.
+    for nodes in program
+        .nodes
+        .chunk_by(|left, right| left.file == right.file)
+    {
+        let file = nodes[0].file;
+        let is_test = file
+            .split(['/', '_', '.'])
+            .any(|word| matches!(word, "spec" | "test" | "tests"));
+        if is_own(file) && (is_used(file) || has_computed_require && !is_test) {
+            findings.extend(globals::check_file(&program, &flow, facts, nodes));
+        }
+    }
+    findings
+}
+
+/// Reports a definition that was meant as a phase, and makes `flow` treat it as one.
+fn check_phase<'a>(
+    program: &Program<'a>,
+    flow: &mut Flow<'a>,
+    node: &Node<'a>,
+) -> Option<RawFinding> {
+    let Kind::Assignment { target, value } = node.kind else {
+        return None;
+    };
+    let Kind::Member { table, name, .. } = *program.kind(target) else {
+        return None;
+    };
+    let handler = flow.find_handler(table)?;
+    let phase = find_closest(name, pdk::PHASES)?;
+    let is_function = flow
+        .values(value)
+        .iter()
+        .any(|value| matches!(value, Value::Function(_)));
+    // `_access` is private on purpose.
+    if name == phase || name.starts_with('_') || !is_function || is_method_used(program, flow, name)
+    {
+        return None;
+    }
+
+    flow.add_phase(handler, name, phase);
+    let message = format!("{name} is not a phase, so Kong never calls it; did you mean {phase}?");
+    Some(RawFinding::at_line(
+        Code::PHASE_MISSPELT,
+        node.file,
+        program.nodes[target].line,
+        message,
+    ))
+}
+
+/// Whether the plugin itself may call this function of its handler.
+fn is_method_used(program: &Program<'_>, flow: &Flow<'_>, method: &str) -> bool {
+    let may_be_handler =
+        |table: NodeId| flow.values(table).is_empty() || flow.find_handler(table).is_some();
+    program.nodes.iter().any(|node| {
+        matches!(node.kind, Kind::Member { table, name, access: Access::Read } if name == method && may_be_handler(table))
+    })
+}
+
+/// Reports the read of a member that none of the possible tables has.
+fn check_member<'a>(
+    program: &Program<'a>,
+    flow: &Flow<'a>,
+    facts: &Facts,
+    node: &Node<'a>,
+) -> Option<RawFinding> {
+    let Kind::Member {
+        table,
+        name,
+        access: Access::Read,
+    } = node.kind
+    else {
+        return None;
+    };
+    let mut slip = None;
+    for &table in flow.values(table) {
+        match table {
+            _ if flow.is_assigned(table, name) => return None,
+            Value::Library(path) => {
+                let meant = pdk::suggest(path, name)?;
+                let message = format!("the PDK has no {path}.{name}; did you mean {meant}?");
+                slip = Some((Code::PDK_MISSPELT, message));
+            }
+            Value::Config(path) if !ADDED_FIELDS.contains(&name) => {
+                let fields = facts
+                    .fields
+                    .get(path)
+                    .filter(|fields| !fields.contains(name))?;
+                let meant = find_closest(name, fields.iter().map(String::as_str))?;
+                if is_conditional_field(program, facts, name) {
+                    return None;
+                }
+                let message =
+                    format!("the schema has no field {path}.{name}; did you mean {meant}?");
+                slip = Some((Code::FIELD_MISSPELT, message));
+            }
+            // As in `conf.redis or {}`.
+            Value::Table(_) if !flow.is_assigned(table, flow::ELEMENT) => {}
+            _ => return None,
+        }
+    }
+    slip.map(|(rule, message)| RawFinding::at_line(rule, node.file, node.line, message))
+}
+
+/// Whether schema.lua defines the field in code that did not run, such as that for another Kong.
+fn is_conditional_field(program: &Program<'_>, facts: &Facts, field: &str) -> bool {
+    let defines_field = |node: &Node<'_>| match node.kind {
+        Kind::Member { name, access, .. } => name == field && access == Access::Write,
+        _ => false,
+    };
+    facts.fields.values().all(|names| !names.contains(field))
+        && program
+            .nodes
+            .iter()
+            .any(|node| node.file.ends_with("/schema.lua") && defines_field(node))
+}

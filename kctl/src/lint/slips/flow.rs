@@ -1,0 +1,373 @@
+//! Computes which values each expression of a [`Program`] may have. This follows the configuration
+//! and the PDK through variables, tables, calls and modules, whatever their names are.
+//!
+//! The order of statements does not count: a variable has all values that it ever gets. A node is
+//! evaluated again whenever a slot that it has read gets a new value.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Facts;
+use super::pdk::{self, PHASES};
+use super::program::{Kind, NodeId, Program};
+
+/// Limit for the values of a slot, which bounds the work. Further ones become [`Value::Unknown`].
+const MAX_VALUES: usize = 24;
+/// The member that stands for all computed keys. `lua/facts.lua` uses it too.
+pub const ELEMENT: &str = "*";
+/// The member that collects the functions and tables of all others, for `policies[name].run(conf)`.
+const DISPATCH: &str = "<dispatch>";
+const QUEUE: &str = "kong.tools.queue";
+const METATABLE: &str = "<metatable>";
+/// The path of the configuration in [`Facts::fields`].
+const CONFIG: &str = "config";
+
+/// The members of libraries that [`Flow::call_library`] knows, and the tables that lead to them.
+const FOLLOWED_MEMBERS: [&str; 5] = [
+    "kong.tools.queue.enqueue",
+    "ngx.timer",
+    "ngx.timer.at",
+    "ngx.timer.every",
+    "kong.cache.get",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Value<'a> {
+    /// A global or a member of one, by its path: `kong.request`.
+    Library(&'a str),
+    /// The configuration or a part of it, by its path: `config.redis`.
+    Config(&'a str),
+    /// The argument of the phase `configure`.
+    ConfigList,
+    /// The value that this node creates.
+    Table(NodeId),
+    Function(NodeId),
+    /// The result of this call of unknown code. The plugin may add members to it.
+    Foreign(NodeId),
+    Unknown,
+}
+
+impl Value<'_> {
+    pub const GLOBALS: Self = Self::Library("_G");
+}
+
+/// A place that holds values.
+#[derive(Clone, Copy)]
+enum Slot<'a> {
+    Node(NodeId),
+    Member(Value<'a>, &'a str),
+}
+
+#[derive(Default)]
+struct Contents<'a> {
+    values: Vec<Value<'a>>,
+    readers: BTreeSet<NodeId>,
+    is_assigned: bool,
+}
+
+pub struct Flow<'a> {
+    program: &'a Program<'a>,
+    facts: &'a Facts,
+    /// `kong.plugins.NAME.`
+    module_prefix: &'a str,
+    /// The result of handler.lua.
+    handler: Option<NodeId>,
+    nodes: Vec<Contents<'a>>,
+    members: BTreeMap<(Value<'a>, &'a str), Contents<'a>>,
+    /// The node that is being evaluated.
+    current: NodeId,
+    pending: BTreeSet<NodeId>,
+}
+
+impl<'a> Flow<'a> {
+    pub fn solve(program: &'a Program<'a>, facts: &'a Facts, module_prefix: &'a str) -> Self {
+        let mut flow = Self {
+            program,
+            facts,
+            module_prefix,
+            handler: program
+                .modules
+                .get(&format!("{module_prefix}handler"))
+                .copied(),
+            nodes: program.nodes.iter().map(|_| Contents::default()).collect(),
+            members: BTreeMap::new(),
+            current: 0,
+            pending: (0..program.nodes.len()).collect(),
+        };
+        flow.settle();
+        flow
+    }
+
+    /// Follows the configuration into a function of the handler that was meant as a phase.
+    pub fn add_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
+        self.call_phase(handler, name, phase);
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        while !self.pending.is_empty() {
+            for node in std::mem::take(&mut self.pending) {
+                self.current = node;
+                let values = self.evaluate();
+                self.write(Slot::Node(node), &values);
+            }
+        }
+    }
+
+    pub fn values(&self, node: NodeId) -> &[Value<'a>] {
+        &self.nodes[node].values
+    }
+
+    /// Whether the plugin sets this member anywhere.
+    pub fn is_assigned(&self, table: Value<'a>, name: &'a str) -> bool {
+        self.members
+            .get(&(table, name))
+            .is_some_and(|member| member.is_assigned)
+    }
+
+    /// The handler's table, if `node` may be that.
+    pub fn find_handler(&self, node: NodeId) -> Option<Value<'a>> {
+        let handlers = self.values(self.handler?);
+        self.values(node)
+            .iter()
+            .copied()
+            .find(|value| *value != Value::Unknown && handlers.contains(value))
+    }
+
+    fn open(&mut self, slot: Slot<'a>) -> &mut Contents<'a> {
+        match slot {
+            Slot::Node(node) => &mut self.nodes[node],
+            Slot::Member(table, name) => self.members.entry((table, name)).or_default(),
+        }
+    }
+
+    fn read(&mut self, slot: Slot<'a>) -> Vec<Value<'a>> {
+        let reader = self.current;
+        let contents = self.open(slot);
+        contents.readers.insert(reader);
+        contents.values.clone()
+    }
+
+    fn write(&mut self, slot: Slot<'a>, values: &[Value<'a>]) {
+        // Unknown tables are different tables, so they share no members.
+        if matches!(slot, Slot::Member(Value::Unknown, _)) {
+            return;
+        }
+        let contents = self.open(slot);
+        contents.is_assigned = true;
+        let old_count = contents.values.len();
+        for &value in values {
+            let fits = contents.values.len() < MAX_VALUES || contents.values.contains(&value);
+            let value = if fits { value } else { Value::Unknown };
+            if !contents.values.contains(&value) {
+                contents.values.push(value);
+            }
+        }
+        if contents.values.len() > old_count {
+            let readers = std::mem::take(&mut contents.readers);
+            self.pending.extend(readers);
+        }
+    }
+
+    fn copy(&mut self, from: NodeId, to: Slot<'a>) {
+        let values = self.read(Slot::Node(from));
+        self.write(to, &values);
+    }
+
+    /// Applies `step` to each value of the slot, and joins the results.
+    fn follow(
+        &mut self,
+        slot: Slot<'a>,
+        step: impl Fn(&mut Self, Value<'a>) -> Vec<Value<'a>>,
+    ) -> Vec<Value<'a>> {
+        let values = self.read(slot);
+        values
+            .into_iter()
+            .flat_map(|value| step(self, value))
+            .collect()
+    }
+
+    fn evaluate(&mut self) -> Vec<Value<'a>> {
+        let node = self.current;
+        match *self.program.kind(node) {
+            Kind::Table => vec![Value::Table(node)],
+            Kind::Function { .. } => vec![Value::Function(node)],
+            Kind::Global { name, .. } => self.read_member(Value::GLOBALS, name),
+            Kind::Member { table, name, .. } => self.follow(Slot::Node(table), |flow, table| {
+                flow.read_member(table, name)
+            }),
+            Kind::Element(table) => self.follow(Slot::Node(table), |flow, table| {
+                [
+                    flow.read_member(table, ELEMENT),
+                    flow.read(Slot::Member(table, DISPATCH)),
+                ]
+                .concat()
+            }),
+            Kind::Either(left, right) => [left, right]
+                .map(|side| self.read(Slot::Node(side)))
+                .concat(),
+            Kind::Call {
+                function,
+                ref arguments,
+            } => self.follow(Slot::Node(function), |flow, function| match function {
+                Value::Library(path) => flow.call_library(path, arguments),
+                _ => flow.call(function, 0, arguments),
+            }),
+            Kind::Assignment { target, value } => {
+                self.assign(target, value);
+                Vec::new()
+            }
+            Kind::Result if self.handler == Some(node) => {
+                for handler in self.read(Slot::Node(node)) {
+                    for phase in PHASES {
+                        self.call_phase(handler, phase, phase);
+                    }
+                }
+                Vec::new()
+            }
+            Kind::Result | Kind::Local { .. } | Kind::Other | Kind::Text(_) | Kind::Suffix(_) => {
+                Vec::new()
+            }
+        }
+    }
+
+    fn assign(&mut self, target: NodeId, value: NodeId) {
+        match *self.program.kind(target) {
+            Kind::Global { name, .. } => self.copy(value, Slot::Member(Value::GLOBALS, name)),
+            Kind::Element(table) => self.assign_member(table, ELEMENT, value),
+            Kind::Member { table, name, .. } => self.assign_member(table, name, value),
+            _ => self.copy(value, Slot::Node(target)),
+        }
+    }
+
+    fn assign_member(&mut self, table: NodeId, name: &'a str, value: NodeId) {
+        let mut code = self.read(Slot::Node(value));
+        code.retain(|value| matches!(value, Value::Function(_) | Value::Table(_)));
+        for table in self.read(Slot::Node(table)) {
+            self.write(Slot::Member(table, DISPATCH), &code);
+            self.copy(value, Slot::Member(table, name));
+        }
+    }
+
+    fn read_member(&mut self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+        let mut values = self.read(Slot::Member(table, name));
+        values.extend(
+            self.follow(Slot::Member(table, METATABLE), |flow, metatable| {
+                flow.follow(Slot::Member(metatable, "__index"), |flow, class| {
+                    flow.read(Slot::Member(class, name))
+                })
+            }),
+        );
+        let predefined = match table {
+            Value::Table(_) | Value::Function(_) => return values,
+            Value::GLOBALS => Some(Value::Library(name)),
+            Value::Library(path) => {
+                let path = format!("{path}.{name}");
+                pdk::list_tables()
+                    .chain(FOLLOWED_MEMBERS)
+                    .find(|known| *known == path)
+                    .map(Value::Library)
+            }
+            Value::Config(path) => [name, ELEMENT].into_iter().find_map(|member| {
+                let (path, _) = self
+                    .facts
+                    .fields
+                    .get_key_value(&format!("{path}.{member}"))?;
+                Some(Value::Config(path))
+            }),
+            Value::ConfigList => Some(Value::Config(CONFIG)),
+            Value::Foreign(_) | Value::Unknown => None,
+        };
+        values.push(predefined.unwrap_or(Value::Unknown));
+        values
+    }
+
+    /// The parameters and the result of one of the plugin's functions.
+    fn find_signature(&self, function: Value<'a>) -> Option<(&'a [NodeId], NodeId)> {
+        if let Value::Function(node) = function
+            && let Kind::Function { parameters, result } = self.program.kind(node)
+        {
+            return Some((parameters, *result));
+        }
+        None
+    }
+
+    /// Passes the arguments of `phase` to the handler's function `name`.
+    fn call_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
+        let config = match phase {
+            "init_worker" => None,
+            "configure" => Some(Value::ConfigList),
+            _ => Some(Value::Config(CONFIG)),
+        };
+        for function in self.read_member(handler, name) {
+            let (parameters, _) = self.find_signature(function).unwrap_or_default();
+            for (&parameter, value) in parameters.iter().zip([handler].into_iter().chain(config)) {
+                self.write(Slot::Node(parameter), &[value]);
+            }
+        }
+    }
+
+    /// Passes the arguments to the parameters after the first `skipped`, and returns the result.
+    fn call(
+        &mut self,
+        function: Value<'a>,
+        skipped: usize,
+        arguments: &[NodeId],
+    ) -> Vec<Value<'a>> {
+        let Some((parameters, result)) = self.find_signature(function) else {
+            return vec![Value::Foreign(self.current)];
+        };
+        for (&parameter, &argument) in parameters.iter().skip(skipped).zip(arguments) {
+            self.copy(argument, Slot::Node(parameter));
+        }
+        self.read(Slot::Node(result))
+    }
+
+    fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<Value<'a>> {
+        match (path, arguments) {
+            ("require", &[name]) if matches!(self.program.kind(name), Kind::Text(QUEUE)) => {
+                return vec![Value::Library(QUEUE)];
+            }
+            ("require", &[name]) => {
+                if let Some(module) = self.find_module(name) {
+                    return self.read(Slot::Node(module));
+                }
+            }
+            ("assert", &[value, ..]) => return self.read(Slot::Node(value)),
+            ("setmetatable", &[table, metatable]) => {
+                self.assign_member(table, METATABLE, metatable);
+                return self.read(Slot::Node(table));
+            }
+            ("rawset", &[table, key, value]) => {
+                if let Kind::Text(name) = *self.program.kind(key) {
+                    self.assign_member(table, name, value);
+                }
+            }
+            ("pcall", [callback, rest @ ..])
+            | ("kong.tools.queue.enqueue", [_, callback, rest @ .., _])
+            | ("xpcall", [callback, _, rest @ ..])
+            | ("kong.cache.get", [_, _, _, callback, rest @ ..]) => {
+                self.follow(Slot::Node(*callback), |flow, function| {
+                    flow.call(function, 0, rest)
+                });
+            }
+            // The first parameter of a timer is `premature`.
+            ("ngx.timer.at" | "ngx.timer.every", [_, callback, rest @ ..]) => {
+                self.follow(Slot::Node(*callback), |flow, function| {
+                    flow.call(function, 1, rest)
+                });
+            }
+            _ => {}
+        }
+        vec![Value::Foreign(self.current)]
+    }
+
+    fn find_module(&self, name: NodeId) -> Option<NodeId> {
+        let module = match self.program.kind(name) {
+            Kind::Text(module) => module.replace('/', "."),
+            // As in `"kong.plugins." .. name .. ".access"`.
+            Kind::Suffix(end) => format!("{}{}", self.module_prefix, end.trim_start_matches('.')),
+            _ => return None,
+        };
+        self.program.modules.get(&module).copied()
+    }
+}

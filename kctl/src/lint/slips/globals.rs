@@ -1,0 +1,96 @@
+//! Finds reads of global variables that nothing sets.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::codes::Code;
+
+use super::Facts;
+use super::flow::{Flow, Value};
+use super::program::{Access, Kind, Node, Program};
+use super::spelling::find_closest;
+use crate::lint::job::RawFinding;
+
+/// Globals that exist only sometimes: one that LuaSocket sets, a placeholder, those of other
+/// versions of Lua or Kong, and the usual switch for tests.
+const MAY_BE_NIL: [&str; 8] = [
+    "ltn12",
+    "_",
+    "_ENV",
+    "arg",
+    "bit32",
+    "utf8",
+    "dns_client",
+    "_TEST",
+];
+
+/// Reports each undefined global among the nodes of one file, at its first read.
+pub fn check_file<'a>(
+    program: &Program<'a>,
+    flow: &Flow<'a>,
+    facts: &Facts,
+    nodes: &[Node<'a>],
+) -> Vec<RawFinding> {
+    let mut locals = Vec::new();
+    let mut reads: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for node in nodes {
+        match node.kind {
+            Kind::Local { name, .. } => locals.push(name),
+            Kind::Global {
+                name,
+                scope,
+                access,
+            } => reads.entry(name).or_default().push((node, scope, access)),
+            _ if changes_environment(program, flow, node) => return Vec::new(),
+            _ => {}
+        }
+    }
+
+    let mut findings = Vec::new();
+    for (name, reads) in reads {
+        if facts.globals.contains(name)
+            || MAY_BE_NIL.contains(&name)
+            || flow.is_assigned(Value::GLOBALS, name)
+        {
+            continue;
+        }
+        let (node, scope, access) = reads[0];
+        let visible = program.list_locals(scope).map(|(_, name)| name);
+        let hint = match find_closest(
+            name,
+            visible.chain(facts.globals.iter().map(String::as_str)),
+        ) {
+            Some(meant) => format!("; did you mean {meant}?"),
+            None if locals.contains(&name) => {
+                "; the local of that name is not in scope here".to_owned()
+            }
+            // `if tracer then tracer.start() end` expects that the global may be missing.
+            None if access == Access::Test && reads.len() > 1 => continue,
+            None => String::new(),
+        };
+        let message = format!("{name} is not defined{hint}");
+        findings.push(RawFinding::at_line(
+            Code::GLOBAL_UNDEFINED,
+            node.file,
+            node.line,
+            message,
+        ));
+    }
+    findings.sort_by_key(|finding| finding.line);
+    findings
+}
+
+/// Whether the node is a call after which the file has globals that the linter does not know.
+fn changes_environment(program: &Program<'_>, flow: &Flow<'_>, node: &Node<'_>) -> bool {
+    let Kind::Call {
+        function,
+        arguments,
+    } = &node.kind
+    else {
+        return false;
+    };
+    match (flow.values(*function), &arguments[..]) {
+        ([Value::Library("module" | "setfenv")], _) => true,
+        ([Value::Library("require")], &[name]) => matches!(program.kind(name), Kind::Text("pl")),
+        _ => false,
+    }
+}

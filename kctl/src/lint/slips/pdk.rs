@@ -1,0 +1,67 @@
+//! The names that Kong defines for plugins: the phases, and the PDK.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use super::spelling::{find_abbreviation, find_closest};
+
+/// The phases of all versions. Those for WebSockets exist only in Kong Enterprise.
+pub const PHASES: [&str; 14] = [
+    "init_worker",
+    "configure",
+    "certificate",
+    "preread",
+    "rewrite",
+    "access",
+    "response",
+    "header_filter",
+    "body_filter",
+    "log",
+    "ws_handshake",
+    "ws_client_frame",
+    "ws_upstream_frame",
+    "ws_close",
+];
+
+/// The members of each table, such as `kong.request`.
+static TABLES: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| {
+    let mut tables: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for line in include_str!("pdk.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+    {
+        if let Some((table, members)) = line.split_once(' ') {
+            tables.entry(table).or_default().extend(members.split(' '));
+        }
+    }
+    tables
+});
+
+pub fn list_tables() -> impl Iterator<Item = &'static str> {
+    TABLES.keys().copied()
+}
+
+/// The full name that `table.name` most likely means. `None` if it exists or resembles nothing.
+pub fn suggest(table: &str, name: &str) -> Option<String> {
+    let members = TABLES
+        .get(table)
+        .filter(|members| !members.contains(name))?;
+    // `kong.request.set_header` is one letter from `get_header`, but means the other request.
+    let counterpart = match table.strip_prefix("kong.service.") {
+        Some(rest) => format!("kong.{rest}"),
+        None => table.replace("kong.", "kong.service."),
+    };
+    if TABLES
+        .get(counterpart.as_str())
+        .is_some_and(|members| members.contains(name))
+    {
+        return Some(format!("{counterpart}.{name}"));
+    }
+
+    let names = || members.iter().copied();
+    let meant = names()
+        .find(|member| member.trim_start_matches("get_") == name.trim_start_matches("get_"))
+        .or_else(|| find_closest(name, names()))
+        .or_else(|| find_abbreviation(name, names()))?;
+    Some(format!("{table}.{meant}"))
+}

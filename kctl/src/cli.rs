@@ -143,8 +143,12 @@ pub enum Command {
     /// Configure plugins: for which services, routes and consumers they run, with which values.
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Show what `apply` would change.
+    ///
     /// Short for `kctl config diff`.
     Diff(DiffArgs),
+    /// Make Kong's plugins and configurations match decK files.
+    ///
     /// Short for `kctl config apply`.
     Apply(ApplyArgs),
     /// Follow, pause, retry and abort operations.

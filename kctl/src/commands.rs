@@ -25,7 +25,6 @@ mod version;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use kctl_shared::codes::Code;
 
 use crate::cli::{Cli, Command, ConfigCommand, Format, PluginCommand};
@@ -34,22 +33,16 @@ use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::local;
 use crate::output::Printer;
-
-/// The exit status for an invalid command line, as in `sysexits.h`.
-const EX_USAGE: u8 = 64;
+use crate::usage;
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
     if let Some(exit_code) = completion::answer(&args) {
         return exit_code;
     }
 
-    let (cli, matches) = match parse(args) {
+    let (cli, matches) = match usage::parse(&args) {
         Ok(parsed) => parsed,
-        Err(error) => {
-            let _closed = error.print();
-            // clap returns `--help` and `--version` as errors too, but prints them to stdout.
-            return ExitCode::from(if error.use_stderr() { EX_USAGE } else { 0 });
-        }
+        Err(exit_code) => return exit_code,
     };
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -70,11 +63,6 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => error.report(),
     }
-}
-
-fn parse(args: Vec<OsString>) -> Result<(Cli, ArgMatches), clap::Error> {
-    let matches = Cli::command().try_get_matches_from(args)?;
-    Ok((Cli::from_arg_matches(&matches)?, matches))
 }
 
 /// `local_client` is the client of the embedded member, with `--local`.

@@ -19,6 +19,7 @@ mod paths;
 mod progress;
 mod query;
 mod setup;
+mod usage;
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -29,13 +29,23 @@ pub struct DoctorArgs {
     #[arg(long, value_name = "BIN", requires = "local")]
     pub kong: Option<PathBuf>,
     /// File with the `Kong-Admin-Token` for the Admin API of Kong Enterprise.
-    #[arg(long, value_name = "FILE", requires = "local")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "local",
+        help_heading = "Admin API"
+    )]
     pub admin_token_file: Option<PathBuf>,
     /// Client certificate (PEM) for an Admin or Status API that requires one.
-    #[arg(long, value_name = "FILE", requires_all = ["local", "admin_key_file"])]
+    #[arg(long, value_name = "FILE", requires_all = ["local", "admin_key_file"], help_heading = "Admin API")]
     pub admin_cert_file: Option<PathBuf>,
     /// Key (PEM) of the client certificate.
-    #[arg(long, value_name = "FILE", requires = "admin_cert_file")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "admin_cert_file",
+        help_heading = "Admin API"
+    )]
     pub admin_key_file: Option<PathBuf>,
     /// Repair what kctl can repair, then check again.
     #[arg(long)]

@@ -1,8 +1,10 @@
 //! kctl's interface for scripts: exit codes, error codes, output streams and stable JSON.
 
+mod brevity;
 mod conf;
 mod conveniences;
 mod explain;
+mod usage;
 
 use std::process::Command;
 

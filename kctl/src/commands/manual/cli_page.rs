@@ -9,6 +9,7 @@ use super::options::{SHARED, escape_markup, render_section, render_table};
 use super::{anchor, escape_cell};
 use crate::cli::Cli;
 use crate::fail::EXIT_CODES;
+use crate::usage;
 
 const HEAD: &str = "\
 # Command line
@@ -18,7 +19,7 @@ const HEAD: &str = "\
 One executable holds `kctl` and the two daemons. `kctl-control-plane` and `kctl-node-agent` are links to it;
 `kctl control-plane` and `kctl node-agent` do the same.
 
-Every command also takes the [options of all commands](#options-of-all-commands).
+Every command also takes the [options of all commands](#options-of-all-commands). `-h` shows its examples and common options, `--help` all options.
 
 | Command | What it does |
 |---|---|
@@ -160,7 +161,12 @@ fn list_commands() -> Vec<(String, Command)> {
     let mut kctl = Cli::command();
     kctl.build();
     let mut all = Vec::new();
-    collect_commands("kctl", &kctl, &mut all);
+    for command in usage::list_commands(&kctl) {
+        if !command.is_subcommand_required_set() {
+            let name = command.get_bin_name().unwrap_or_default();
+            all.push((name.to_owned(), command.clone()));
+        }
+    }
     let agent = kctl_node_agent::DAEMON;
     let daemons = [
         ("kctl-control-plane", kctl_control_plane::DAEMON.command()),
@@ -180,17 +186,6 @@ fn list_commands() -> Vec<(String, Command)> {
     ];
     all.extend(daemons.map(|(name, command)| (name.to_owned(), command)));
     all
-}
-
-fn collect_commands(name: &str, command: &Command, all: &mut Vec<(String, Command)>) {
-    let is_documented = |c: &&Command| !c.is_hide_set() && c.get_name() != "help";
-    let subcommands: Vec<_> = command.get_subcommands().filter(is_documented).collect();
-    if subcommands.is_empty() || !command.is_subcommand_required_set() {
-        all.push((name.to_owned(), command.clone()));
-    }
-    for child in subcommands {
-        collect_commands(&format!("{name} {}", child.get_name()), child, all);
-    }
 }
 
 /// A row in the table of environment variables.

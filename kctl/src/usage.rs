@@ -1,0 +1,97 @@
+//! Parses the command line, and answers one that asks for help or names no command.
+
+mod guess;
+mod help;
+mod line;
+mod repair;
+mod vocabulary;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+
+use crate::cli::Cli;
+use guess::Guess;
+use line::Line;
+
+/// The exit status for an invalid command line, as in `sysexits.h`.
+const EX_USAGE: u8 = 64;
+
+/// If there is no command to run, this prints the help or the mistake, and returns the exit code.
+pub fn parse(args: &[OsString]) -> Result<(Cli, ArgMatches), ExitCode> {
+    let error = match parse_exactly(args) {
+        Ok(parsed) => return Ok(parsed),
+        Err(error) => error,
+    };
+    let root = build_tree();
+    let line = Line::split(&root, args);
+    match error.kind() {
+        ErrorKind::DisplayHelp => {
+            let command = line.find_command(&root);
+            let _closed = if line.asks_for_short_help() {
+                help::shorten(command).print_help()
+            } else {
+                help::add_examples(command).print_long_help()
+            };
+            return Err(ExitCode::SUCCESS);
+        }
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            eprint!("{}", help::shorten(line.find_command(&root)).render_help());
+            return Err(ExitCode::from(EX_USAGE));
+        }
+        _ => {}
+    }
+
+    match guess::guess(&root, &line, &error) {
+        Some(Guess::Run(meant)) => {
+            eprintln!("kctl reads this as: {meant}");
+            parse(&meant.to_args())
+        }
+        Some(Guess::Advise(advice)) => {
+            eprintln!("✖ {advice}");
+            Err(ExitCode::from(EX_USAGE))
+        }
+        None => {
+            let _closed = error.print();
+            // clap returns `--version` as an error too, but prints it to stdout.
+            Err(ExitCode::from(if error.use_stderr() {
+                EX_USAGE
+            } else {
+                0
+            }))
+        }
+    }
+}
+
+fn parse_exactly(args: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error> {
+    let matches = Cli::command().try_get_matches_from(args)?;
+    Ok((Cli::from_arg_matches(&matches)?, matches))
+}
+
+/// The tree of commands, each with its full name and the global options.
+fn build_tree() -> Command {
+    let mut root = Cli::command();
+    root.build();
+    root
+}
+
+/// `command` and all documented commands below it, in the order of the help.
+pub fn list_commands(command: &Command) -> Vec<&Command> {
+    let children = command
+        .get_subcommands()
+        .filter(|child| !child.is_hide_set() && child.get_name() != "help");
+    std::iter::once(command)
+        .chain(children.flat_map(list_commands))
+        .collect()
+}
+
+/// The words that name a command of a built tree, without the program.
+fn path_of(command: &Command) -> Vec<&str> {
+    let name = command.get_bin_name().unwrap_or_default();
+    name.split(' ').skip(1).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,181 @@
+//! Finds the commands that a rejected line may mean.
+//!
+//! The leading words may be plurals or synonyms, stand in any order, and lack the noun. The
+//! arguments then decide between the commands that match. kctl runs a guess only if it is the only
+//! one and changes nothing. Misspelt words are left to clap.
+
+use clap::Command;
+use clap::error::ErrorKind;
+
+use super::line::Line;
+use super::repair::{Fit, find_rejected, repair};
+use super::vocabulary::{PHRASES, READING_VERBS, find_alternative, measure_distance};
+use super::{list_commands, path_of};
+
+const MAX_SUGGESTIONS: usize = 3;
+/// The longest name of a command, such as `auth token create`.
+const MAX_WORDS: usize = 3;
+
+#[derive(Debug)]
+pub enum Guess {
+    Run(Line),
+    /// A message that names the mistake and the right commands.
+    Advise(String),
+}
+
+pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> {
+    let known = path_of(line.find_command(root));
+    match error.kind() {
+        ErrorKind::InvalidSubcommand => guess_command(root, line, known.len() + 1),
+        ErrorKind::UnknownArgument => guess_arguments(root, line, &known, &find_rejected(error)?),
+        ErrorKind::DisplayVersion | ErrorKind::TooManyValues => {
+            guess_arguments(root, line, &known, "--version")
+        }
+        _ => None,
+    }
+}
+
+/// For a line whose first `count` words name no command.
+fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
+    let typed = line.words.get(..count)?.join(" ");
+    let mistake = format!("kctl has no command `{}`", typed.escape_debug());
+    let options = line.rest.iter().filter(|arg| arg.starts_with('-'));
+    let mut clues = line.words.iter().take(2).chain(options);
+    // `search repo` has a translation, although `repo` has none.
+    if let Some(advice) = clues.find_map(|word| find_alternative(word))
+        && list_readings(root, line, 2).is_empty()
+    {
+        return Some(Guess::Advise(format!("{mistake}\n  {advice}")));
+    }
+
+    let readings = list_readings(root, line, count);
+    let fitting = select_fitting(root, &readings);
+    if let [(Fit::Exact, only)] = fitting.as_slice()
+        && READING_VERBS.contains(&only.find_command(root).get_name())
+    {
+        return Some(Guess::Run(only.clone()));
+    }
+    advise(root, &mistake, &fitting).or_else(|| {
+        let mut words = readings.first()?.words.clone();
+        // `list` may only be implied by the noun, whose help has all verbs.
+        words.pop_if(|verb| verb == "list");
+        let help = Line {
+            words,
+            rest: vec!["-h".to_owned()],
+        };
+        advise(root, &mistake, &[(Fit::Repaired, help)])
+    })
+}
+
+/// For a line whose command, `known`, does not take the argument `rejected`.
+fn guess_arguments(root: &Command, line: &Line, known: &[&str], rejected: &str) -> Option<Guess> {
+    let mistake = format!("unexpected argument `{}`", rejected.escape_debug());
+    if let Some(advice) = find_alternative(rejected) {
+        return Some(Guess::Advise(format!("{mistake}\n  {advice}")));
+    }
+    let mut fitting = Vec::from_iter(repair(root, line.with_command(known.len(), known)));
+    if fitting.is_empty() {
+        fitting = select_fitting(root, &list_readings(root, line, known.len()));
+        // A wrong option does not show that another noun was meant.
+        if rejected.starts_with('-') {
+            fitting.retain(|(_, other)| other.words.first() == line.words.first());
+        }
+    }
+
+    advise(root, &mistake, &fitting)
+}
+
+/// The commands that explain the most leading words, and at least `min_words`.
+fn list_readings(root: &Command, line: &Line, min_words: usize) -> Vec<Line> {
+    for count in (min_words.max(1)..=line.words.len().min(MAX_WORDS)).rev() {
+        let typed = &line.words[..count];
+        let paths = match PHRASES
+            .iter()
+            .find(|(phrase, _)| *phrase == typed.join(" "))
+        {
+            Some((_, meaning)) => vec![meaning.split(' ').collect()],
+            None => match_commands(root, typed),
+        };
+        if !paths.is_empty() {
+            return paths
+                .iter()
+                .map(|path| line.with_command(count, path))
+                .collect();
+        }
+    }
+    Vec::new()
+}
+
+/// The paths of the commands that `typed` may name. Plugins come first, as in the help, and under
+/// each noun the closest verb.
+fn match_commands<'a>(root: &'a Command, typed: &[String]) -> Vec<Vec<&'a str>> {
+    let mut paths = Vec::new();
+    for parent in list_commands(root) {
+        let mut children: Vec<_> = parent
+            .get_subcommands()
+            .filter(|child| !child.is_subcommand_required_set() && !child.is_hide_set())
+            .map(path_of)
+            .filter_map(|path| Some((measure_path(typed, &path)?, path)))
+            .collect();
+        children.sort();
+        paths.extend(children.into_iter().map(|(_, path)| path));
+    }
+    // A command without a noun covers its namesakes, as `apply` does `config apply`.
+    let short: Vec<_> = paths
+        .iter()
+        .filter(|path| path.len() == 1)
+        .flatten()
+        .copied()
+        .collect();
+    paths.retain(|path| !matches!(path.as_slice(), [_, verb] if short.contains(verb)));
+    paths
+}
+
+/// `None` unless each typed word means another word of `path`, and one of them its verb. A noun
+/// alone, as in `plugins`, means `list`.
+fn measure_path(typed: &[String], path: &[&str]) -> Option<usize> {
+    let mut unused = path.to_vec();
+    let mut total = 0;
+    for word in typed {
+        let distances = unused.iter().enumerate();
+        let (distance, at) = distances
+            .filter_map(|(at, name)| Some((measure_distance(word, name)?, at)))
+            .min()?;
+        unused.remove(at);
+        total += distance;
+    }
+    match unused.last() {
+        verb if verb != path.last() => Some(total),
+        Some(&"list") => Some(usize::MAX),
+        _ => None,
+    }
+}
+
+/// The readings that take the line's arguments: the best of each noun.
+fn select_fitting(root: &Command, readings: &[Line]) -> Vec<(Fit, Line)> {
+    let mut fitting = Vec::new();
+    for siblings in readings.chunk_by(|a, b| a.words.first() == b.words.first()) {
+        let repaired = siblings
+            .iter()
+            .filter_map(|line| repair(root, line.clone()));
+        fitting.extend(repaired.min_by_key(|(fit, _)| *fit));
+    }
+    fitting
+}
+
+fn advise(root: &Command, mistake: &str, fitting: &[(Fit, Line)]) -> Option<Guess> {
+    if fitting.is_empty() {
+        return None;
+    }
+    let mut text = format!("{mistake}; did you mean:");
+    for (fit, line) in fitting.iter().take(MAX_SUGGESTIONS) {
+        let command = line.find_command(root);
+        let about = command
+            .get_about()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let missing = if *fit == Fit::Incomplete { " …" } else { "" };
+        text += &format!("\n  {line}{missing}\n      {about}");
+    }
+    Some(Guess::Advise(text))
+}

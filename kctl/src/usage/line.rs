@@ -1,0 +1,113 @@
+//! A command line that clap has not accepted, split into its leading words and the rest.
+
+use std::ffi::OsString;
+use std::fmt;
+
+use clap::{Arg, Command};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Line {
+    /// The words that may name a command. Global options may have stood between them.
+    pub words: Vec<String>,
+    pub rest: Vec<String>,
+}
+
+impl Line {
+    /// `args` begins with the program.
+    pub fn split(root: &Command, args: &[OsString]) -> Self {
+        let mut line = Self::default();
+        let mut args = args
+            .iter()
+            .skip(1)
+            .map(|arg| arg.to_string_lossy().into_owned());
+        while let Some(arg) = args.next() {
+            if arg == "help" && line.find_command(root).has_subcommands() {
+                line.rest.push("--help".to_owned());
+            } else if arg.starts_with('-') {
+                let count = count_following_values(root, &arg);
+                line.rest.push(arg);
+                line.rest
+                    .extend(args.by_ref().take(count.unwrap_or(usize::MAX)));
+            } else {
+                line.words.push(arg);
+            }
+        }
+        line
+    }
+
+    /// The deepest command that the words name.
+    pub fn find_command<'a>(&self, root: &'a Command) -> &'a Command {
+        let mut command = root;
+        for word in &self.words {
+            match command.find_subcommand(word) {
+                Some(child) => command = child,
+                None => break,
+            }
+        }
+        command
+    }
+
+    /// For a line that asks for help in some way.
+    pub fn asks_for_short_help(&self) -> bool {
+        !self.rest.iter().any(|arg| arg == "--help")
+    }
+
+    /// Replaces the first `count` words with a command's name. The others become its operands.
+    pub fn with_command(&self, count: usize, path: &[&str]) -> Self {
+        Self {
+            words: path.iter().map(|word| (*word).to_owned()).collect(),
+            rest: [&self.words[count..], &self.rest[..]].concat(),
+        }
+    }
+
+    pub fn to_args(&self) -> Vec<OsString> {
+        let args = self.words.iter().chain(&self.rest).map(OsString::from);
+        std::iter::once("kctl".into()).chain(args).collect()
+    }
+}
+
+/// How many further arguments belong to a global option; `None` for any other option.
+fn count_following_values(root: &Command, text: &str) -> Option<usize> {
+    let (option, attached) = root
+        .get_arguments()
+        .filter(|option| option.is_global_set())
+        .find_map(|option| Some((option, strip_option(option, text)?)))?;
+    Some(usize::from(
+        option.get_action().takes_values() && attached.is_empty(),
+    ))
+}
+
+/// If `text` is this option, returns what is attached to its name, as `json` is in `-ojson`.
+pub fn strip_option<'a>(option: &Arg, text: &'a str) -> Option<&'a str> {
+    match text.strip_prefix("--") {
+        Some(long) => long
+            .strip_prefix(option.get_long()?)
+            .filter(|attached| attached.is_empty() || attached.starts_with('=')),
+        None => text.strip_prefix('-')?.strip_prefix(option.get_short()?),
+    }
+}
+
+/// The line may end up in the log of a pipeline, so `…` stands for values that can be secret:
+/// tokens, assigned values, URLs and free text.
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "kctl {}", self.words.join(" "))?;
+        let mut is_token = false;
+        for arg in &self.rest {
+            match arg.split_once('=') {
+                Some((name, _)) if is_plain(name) && !is_token => write!(f, " {name}=…")?,
+                None if is_plain(arg) && !is_token => write!(f, " {arg}")?,
+                _ => f.write_str(" …")?,
+            }
+            is_token = arg.starts_with("--") && arg.ends_with("-token");
+        }
+        Ok(())
+    }
+}
+
+fn is_plain(text: &str) -> bool {
+    !text.is_empty()
+        && text
+            .chars()
+            .all(|c| c.is_alphanumeric() || "./_-@%,+".contains(c))
+}

@@ -1,0 +1,114 @@
+//! Rewrites the options and operands of other tools, until clap accepts a line.
+
+use clap::Command;
+use clap::error::{ContextKind, ErrorKind};
+
+use super::line::{Line, strip_option};
+use super::vocabulary::{OPERAND_OPTIONS, translate_option};
+
+/// A line with more mistakes probably means something else.
+const MAX_EDITS: usize = 4;
+
+/// How well a line's arguments suit its command, the best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fit {
+    Exact,
+    Repaired,
+    /// A required argument is missing.
+    Incomplete,
+}
+
+/// `None` if the arguments are not for this command.
+pub fn repair(root: &Command, line: Line) -> Option<(Fit, Line)> {
+    search(&mut root.clone(), line, 0)
+}
+
+fn search(root: &mut Command, line: Line, edits: usize) -> Option<(Fit, Line)> {
+    let fit = if edits == 0 {
+        Fit::Exact
+    } else {
+        Fit::Repaired
+    };
+    let Err(error) = root.try_get_matches_from_mut(line.to_args()) else {
+        return Some((fit, line));
+    };
+    let command = line.find_command(root);
+    let variants = match error.kind() {
+        ErrorKind::DisplayHelp => return Some((fit, line)),
+        ErrorKind::MissingRequiredArgument => return Some((Fit::Incomplete, line)),
+        _ if edits == MAX_EDITS => return None,
+        ErrorKind::DisplayVersion | ErrorKind::TooManyValues => vec![move_version(command, &line)?],
+        ErrorKind::UnknownArgument => replace_argument(command, &line, &find_rejected(&error)?)?,
+        _ => return None,
+    };
+    variants
+        .into_iter()
+        .find_map(|variant| search(root, variant, edits + 1))
+}
+
+/// The argument that clap did not expect.
+pub fn find_rejected(error: &clap::Error) -> Option<String> {
+    error.get(ContextKind::InvalidArg).map(ToString::to_string)
+}
+
+/// Helm's `NAME --version 1.2` is `NAME@1.2`. As typed, it would print kctl's version and succeed.
+fn move_version(command: &Command, line: &Line) -> Option<Line> {
+    command
+        .get_positionals()
+        .find(|arg| arg.get_id() == "reference")?;
+    let at = line
+        .rest
+        .iter()
+        .position(|arg| arg.starts_with("--version"))?;
+    let mut moved = line.clone();
+    let option = moved.rest.remove(at);
+    let version = match option.strip_prefix("--version=") {
+        Some(attached) => attached.to_owned(),
+        None if moved.rest.get(at)?.starts_with('-') => return None,
+        None => moved.rest.remove(at),
+    };
+    match moved.rest.first_mut().filter(|arg| !arg.starts_with('-')) {
+        Some(path) if path.starts_with(['.', '/']) => {
+            moved.rest.extend(["--as-version".to_owned(), version]);
+        }
+        Some(name) => *name = format!("{name}@{version}"),
+        None => moved.rest.push(version),
+    }
+    Some(moved)
+}
+
+/// The lines in which an option of `command` stands for the `rejected` argument.
+fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Vec<Line>> {
+    let at = line
+        .rest
+        .iter()
+        .rposition(|arg| arg.split('=').next() == Some(rejected))?;
+    let (replacements, value) = if rejected.starts_with('-') {
+        let attached = line.rest[at].split_once('=').map(|(_, value)| value);
+        (translate_option(rejected), attached)
+    } else {
+        (OPERAND_OPTIONS.to_vec(), Some(rejected))
+    };
+
+    let mut variants = Vec::new();
+    for replacement in replacements {
+        let words: Vec<_> = replacement.split_whitespace().collect();
+        if words
+            .first()
+            .is_none_or(|option| has_option(command, option))
+        {
+            let mut variant = line.clone();
+            variant
+                .rest
+                .splice(at..=at, words.into_iter().chain(value).map(str::to_owned));
+            variants.push(variant);
+        }
+    }
+    Some(variants)
+}
+
+fn has_option(command: &Command, text: &str) -> bool {
+    command
+        .get_arguments()
+        .any(|option| strip_option(option, text).is_some())
+}

@@ -125,11 +125,16 @@ pub struct ConfigSetArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct ConfigIdsArgs {
-    /// Ids or instance names of configurations.
-    #[arg(required = true, value_name = "ID")]
+    /// Ids or instance names of configurations, or names of plugins.
+    ///
+    /// A plugin's name means its configuration with exactly the given scope; without a scope, its
+    /// global one.
+    #[arg(required = true, value_name = "NAME", add = complete::plugins())]
     pub ids: Vec<String>,
     #[command(flatten)]
     pub group: ConfigGroupArgs,
+    #[command(flatten)]
+    pub scope: ScopeArgs,
     #[command(flatten)]
     pub watch: WatchArgs,
     #[command(flatten)]

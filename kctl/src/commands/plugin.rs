@@ -2,6 +2,7 @@
 
 // The verbs.
 mod bundle;
+mod bundled;
 pub mod diff;
 mod enable;
 mod export;
@@ -48,6 +49,7 @@ pub async fn run(
     ctx: impl Fn() -> Outcome<CommandContext>,
     command: PluginCommand,
 ) -> Outcome {
+    bundled::refer_to_config(&command)?;
     match command {
         PluginCommand::New(args) => new::run(printer, &args),
         PluginCommand::Try(args) => trial::run(printer, &args).await,

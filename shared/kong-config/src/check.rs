@@ -4,6 +4,7 @@
 //! An *alias* is an old name of a field that Kong still accepts. A *mask* (`****`) stands for a
 //! secret value that stays as Kong has it.
 
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use serde_json::{Map, Value};
 
@@ -51,10 +52,7 @@ impl Checker {
                 self.check_value(&alias.field, value, &path);
                 self.check_alias(record, alias, given, value, &path);
             } else {
-                let names = record.fields.keys().chain(record.aliases.keys());
-                let hint = find_nearest_name(name, names)
-                    .map(|near| format!("; did you mean `{near}`?"))
-                    .unwrap_or_default();
+                let hint = suggest_field(record, name);
                 self.report(
                     Code::CONFIG_FIELD_UNKNOWN,
                     &path,
@@ -197,6 +195,19 @@ fn value_at<'a>(given: &'a Map<String, Value>, path: &[String]) -> Option<&'a Va
         .try_fold(given.get(first)?, |value, name| value.get(name))
 }
 
+/// The end of the message about an unknown field: a similar name, or else some that exist.
+fn suggest_field(record: &Record, written: &str) -> String {
+    let names = record.fields.keys().chain(record.aliases.keys());
+    match find_nearest_name(written, names) {
+        Some(nearest) => format!("; did you mean `{nearest}`?"),
+        None if record.fields.is_empty() => String::new(),
+        None => format!(
+            "; it has {}",
+            join_names(&Vec::from_iter(record.fields.keys()))
+        ),
+    }
+}
+
 /// The name that `written` most likely means.
 fn find_nearest_name<'a>(
     written: &str,
@@ -231,10 +242,8 @@ mod tests {
         );
 
         let unrelated = findings_for("rate-limiting", json!({"something_else": 1})).remove(0);
-        assert_eq!(
-            unrelated.message,
-            "the plugin has no field `config.something_else`"
-        );
+        let expected = "the plugin has no field `config.something_else`; it has ";
+        assert!(unrelated.message.starts_with(expected), "{unrelated:?}");
     }
 
     #[test]

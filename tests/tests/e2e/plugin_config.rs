@@ -434,3 +434,30 @@ fn a_plugin_that_a_node_lacks_cannot_be_configured() {
     );
     assert!(output.stderr.contains("kong-2"), "{output:?}");
 }
+
+#[test]
+fn a_field_may_have_the_prefix_of_the_admin_api() {
+    let cluster = start_cluster();
+    cluster
+        .kctl(&["config", "set", "golden", "config.header=x", "-y"])
+        .ok();
+    assert_eq!(entities(&cluster)[0]["config"]["header"], "x");
+}
+
+#[test]
+fn delete_takes_a_plugin_with_its_exact_scope() {
+    let cluster = start_cluster();
+    let routes = [("r0", json!({})), ("r1", json!({"header": "kept"}))];
+    let file = write_deck_file(&cluster, "kong.json", &routes);
+    run_on_file(&cluster, "apply", &file, &["-y"]).ok();
+    let delete =
+        |scope: &[&str]| cluster.kctl(&[&["config", "delete", "golden", "-y"], scope].concat());
+
+    delete(&[]).fails_with("golden has no global configuration");
+    delete(&["--route", "r2"]).fails_with("golden has no configuration for route r2");
+    delete(&["--route", "r0"]).ok();
+
+    let left = entities(&cluster);
+    assert_eq!(left.len(), 1);
+    assert_eq!(left[0]["config"]["header"], "kept");
+}

@@ -4,42 +4,31 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig};
+use kctl_shared::proto::v1::{
+    ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
+};
+use kctl_shared::suggestion::SuggestedCommand;
 use serde_json::{Map, Value};
 
 use super::change::{compare, confirm_and_apply};
 use super::report::DiffOutput;
-use super::show::{Secrets, fetch_configs, has_name, not_found_error, parse_scope, scope_parts};
-use crate::cli::{ConfigIdsArgs, ConfigSetArgs};
+use super::show::{
+    Secrets, describe_scope, fetch_configs, has_name, matches_scope, not_found_error, parse_scope,
+    scope_parts,
+};
+use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
 /// Updates the plugin's configuration with this scope, or creates one.
 pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
-    let scope = parse_scope(&args.scope);
-    let new = PluginConfig {
-        plugin: args.plugin,
-        service: scope.service.clone(),
-        route: scope.route.clone(),
-        consumer: scope.consumer.clone(),
-        consumer_group: scope.consumer_group.clone(),
-        ..PluginConfig::default()
-    };
-    let listing = ListConfigsRequest {
-        group: args.group.group.clone(),
-        with_secrets: false,
-        request: Some(scope),
-        exact_scope: true,
-    };
-    let existing = ctx.client.unary(ConfigApi::list, listing).await?.configs;
-    let mut config = existing
-        .into_iter()
-        .find(|view| has_same_plugin_and_scope(view, &new))
-        .and_then(|view| view.config)
-        .unwrap_or(new);
+    let new = build_empty_config(&args.plugin, &args.scope);
+    let existing = find_in_scope(ctx, &args.group.group, &args.plugin, &args.scope).await?;
+    let mut config = existing.and_then(|view| view.config).unwrap_or(new);
 
-    let EditedValues { values, with_nulls } = apply_assignments(&config.config, &args.values)?;
+    let assignments = strip_config_prefix(ctx, &args, &config).await?;
+    let EditedValues { values, with_nulls } = apply_assignments(&config.config, &assignments)?;
     config.config = values.to_string();
     config.enabled = args.enabled.or(config.enabled);
     config.instance_name = args.instance_name.unwrap_or(config.instance_name);
@@ -54,6 +43,73 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         check_field_names(ctx, request.clone(), &with_nulls).await?;
     }
     confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
+}
+
+fn build_empty_config(plugin: &str, scope: &ScopeArgs) -> PluginConfig {
+    let scope = parse_scope(scope);
+    PluginConfig {
+        plugin: plugin.to_owned(),
+        service: scope.service,
+        route: scope.route,
+        consumer: scope.consumer,
+        consumer_group: scope.consumer_group,
+        ..PluginConfig::default()
+    }
+}
+
+/// Finds the plugin's configuration with exactly this scope.
+async fn find_in_scope(
+    ctx: &CommandContext,
+    group: &str,
+    plugin: &str,
+    scope: &ScopeArgs,
+) -> Outcome<Option<ConfigView>> {
+    let wanted = build_empty_config(plugin, scope);
+    let listing = ListConfigsRequest {
+        group: group.to_owned(),
+        with_secrets: false,
+        request: Some(parse_scope(scope)),
+        exact_scope: true,
+    };
+    let existing = ctx.client.unary(ConfigApi::list, listing).await?.configs;
+    Ok(existing
+        .into_iter()
+        .find(|view| has_same_plugin_and_scope(view, &wanted)))
+}
+
+/// Reads `config.minute=5`, the notation of Kong's Admin API, as `minute=5`, unless the plugin
+/// really has a field named `config`.
+async fn strip_config_prefix(
+    ctx: &CommandContext,
+    args: &ConfigSetArgs,
+    config: &PluginConfig,
+) -> Outcome<Vec<(String, String)>> {
+    let mut stripped = Vec::new();
+    for (path, text) in &args.values {
+        let path = path.strip_prefix("config.").unwrap_or(path);
+        stripped.push((path.to_owned(), text.clone()));
+    }
+    if stripped == args.values {
+        return Ok(stripped);
+    }
+
+    let request = ConfigsRequest {
+        group: args.group.group.clone(),
+        configs: vec![PluginConfig {
+            config: r#"{"config": null}"#.to_owned(),
+            ..config.clone()
+        }],
+        ..ConfigsRequest::default()
+    };
+    let problems = compare(ctx, &request).await?.problems;
+    let lacks_field = problems
+        .iter()
+        .any(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
+    Ok(if lacks_field {
+        stripped
+    } else {
+        args.values.clone()
+    })
 }
 
 /// A plugin's `config` after the assignments of the command line.
@@ -155,7 +211,7 @@ fn set_field<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'
     Ok(())
 }
 
-/// Finds the configurations that the user names by id or instance name.
+/// Finds the configurations that the user names by id, by instance name, or by plugin and scope.
 async fn find_named_configs(
     ctx: &CommandContext,
     args: &ConfigIdsArgs,
@@ -164,15 +220,37 @@ async fn find_named_configs(
     let mut views = Vec::new();
     for id in &args.ids {
         let id = id.strip_prefix("config/").unwrap_or(id);
-        // The name of a plugin does not identify one configuration.
-        let view = existing.iter().find(|view| {
-            view.config
-                .as_ref()
-                .is_some_and(|config| has_name(config, id) && config.plugin != id)
+        let mut configs = existing
+            .iter()
+            .filter_map(|view| Some((view, view.config.as_ref()?)));
+        let identified = configs.find(|(_, config)| {
+            has_name(config, id) && config.plugin != id && matches_scope(config, &args.scope)
         });
-        views.push(view.cloned().ok_or_else(|| not_found_error(id))?);
+        let view = match identified {
+            Some((view, _)) => Some(view.clone()),
+            None => find_in_scope(ctx, &args.group.group, id, &args.scope).await?,
+        };
+        views.push(view.ok_or_else(|| explain_missing_config(id, args, &existing))?);
     }
     Ok(views)
+}
+
+/// Says whether the name is unknown, or only the scope is wrong.
+fn explain_missing_config(name: &str, args: &ConfigIdsArgs, existing: &[ConfigView]) -> Fault {
+    let mut configs = existing.iter().filter_map(|view| view.config.as_ref());
+    let Some(other) = configs.find(|config| has_name(config, name)) else {
+        return not_found_error(name);
+    };
+    let message = if parse_scope(&args.scope) == ConfigScope::default() {
+        format!("{name} has no global configuration; add --route, --service or --consumer")
+    } else {
+        let scope = describe_scope(&build_empty_config(name, &args.scope));
+        format!("{name} has no configuration for {scope}")
+    };
+    let list = SuggestedCommand::new("config list")
+        .arg(&other.plugin)
+        .group(&args.group.group);
+    Fault::new(Code::CONFIG_NOT_FOUND, message).hint(list)
 }
 
 pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {

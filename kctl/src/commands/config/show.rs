@@ -113,7 +113,7 @@ fn table(views: &[ConfigView]) -> Table {
     )
 }
 
-fn describe_scope(config: &PluginConfig) -> String {
+pub fn describe_scope(config: &PluginConfig) -> String {
     parse_entry(config)
         .map(|entry| entry.scope.describe())
         .unwrap_or_default()
@@ -154,7 +154,7 @@ pub fn scope_parts(config: &PluginConfig) -> [&String; 4] {
 }
 
 /// Whether the configuration has every part of the scope that the command line names.
-fn matches_scope(config: &PluginConfig, args: &ScopeArgs) -> bool {
+pub fn matches_scope(config: &PluginConfig, args: &ScopeArgs) -> bool {
     let filters = [
         &args.service,
         &args.route,

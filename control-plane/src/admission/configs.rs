@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -55,7 +56,7 @@ pub(crate) fn ensure_loaded_everywhere(
             let nodes = if nodes_without_plugin.is_empty() {
                 "its nodes".to_owned()
             } else {
-                nodes_without_plugin.join(", ")
+                join_names(&nodes_without_plugin)
             };
             let message = format!(
                 "{plugin} is not loaded on {nodes}, so it cannot be configured in group {group}"

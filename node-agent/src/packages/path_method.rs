@@ -8,15 +8,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::{Package, hash_release, hash_tree};
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::installation::resolve::BUILTIN_LUA_PATH;
-
-/// Most files that a message names.
-const MAX_NAMED: usize = 5;
 
 /// Finds the plugin's own directory: at `dir` if that is given, else on the Lua path.
 ///
@@ -122,21 +120,11 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
     }
 
     let differences = list_differences(package, &files, dir, root);
-    let first_differences = differences
-        .iter()
-        .take(MAX_NAMED)
-        .cloned()
-        .collect::<Vec<_>>()
-        .join(", ");
-    let unnamed_count = differences.len().saturating_sub(MAX_NAMED);
-    let rest = if unnamed_count > 0 {
-        format!(" and {unnamed_count} more")
-    } else {
-        String::new()
-    };
     Err(differs(format!(
-        "does not match {} {}: {first_differences}{rest}",
-        package.plugin, package.version
+        "does not match {} {}: {}",
+        package.plugin,
+        package.version,
+        join_names(&differences)
     )))
 }
 

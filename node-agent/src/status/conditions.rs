@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongState};
 
@@ -62,7 +63,7 @@ fn check_used_are_in_conf(
     }
     let message = format!(
         "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
-        missing.join(", ")
+        join_names(&missing)
     );
     Some(Failure::new(Code::IN_USE_NOT_ENABLED, message).with_plugins(missing))
 }
@@ -96,7 +97,7 @@ fn check_used_are_loaded(kong: &KongObservation) -> Option<Failure> {
     }
     let message = format!(
         "{} is in use but not loaded: this node ignores all changes of plugin configurations",
-        missing.join(", ")
+        join_names(&missing)
     );
     Some(Failure::new(Code::STALE_ITERATOR, message).with_plugins(missing))
 }

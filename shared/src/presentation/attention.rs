@@ -145,18 +145,18 @@ fn is_consequence(item: &AttentionItem, node_code_pairs: &BTreeSet<(Option<&str>
     })
 }
 
-/// How many nodes a sentence names at most.
-const MAX_NAMED_NODES: usize = 12;
+/// How many items a list for people names. It counts the others.
+pub const MAX_NAMED: usize = 3;
 
-/// Joins names as `a, b, c`; of a long list only the first ones and the number of others.
-pub fn join_names<T: AsRef<str>>(nodes: &[T]) -> String {
-    let named = nodes
+/// Joins names as `a, b, c`, or as `a, b, c and 2 more`. Not for commands, which need every name.
+pub fn join_names<T: AsRef<str>>(names: &[T]) -> String {
+    let named = names
         .iter()
-        .take(MAX_NAMED_NODES)
+        .take(MAX_NAMED)
         .map(AsRef::as_ref)
         .collect::<Vec<_>>()
         .join(", ");
-    match nodes.len().saturating_sub(MAX_NAMED_NODES) {
+    match names.len().saturating_sub(MAX_NAMED) {
         0 => named,
         more => format!("{named} and {more} more"),
     }

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::attention::{MAX_NAMED, join_names};
 use crate::codes::Code;
 use crate::plural;
 use crate::proto::v1::{EntityView, RemovePreview};
 
-/// How many uses of the plugin are listed by name; the rest are counted.
-const MAX_NAMED_USES: usize = 10;
+/// How many `kubectl` commands are listed; the rest are counted.
+const MAX_COMMANDS: usize = 10;
 /// Starts a line that is aligned with the description of a step.
 const INDENTED_LINE: &str = "\n             ";
 
@@ -58,11 +59,7 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
     }
 
     // kctl deletes neither what people declared in a file, nor what the ingress controller made.
-    let files_to_edit: Vec<String> = all_entities
-        .iter()
-        .filter(|entity| !entity.declared_in.is_empty() && !entity.managed && !entity.from_ingress)
-        .map(describe_declaration)
-        .collect();
+    let files_to_edit = list_files_to_edit(all_entities, lists_all_uses(preview));
     let objects_to_delete = list_kubernetes_deletions(all_entities);
     if !objects_to_delete.is_empty() {
         return format!(
@@ -97,6 +94,11 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
 /// them.
 fn deduplicate(full_preview: &RemovePreview) -> RemovePreview {
     let mut preview = full_preview.clone();
+    // The copies among the unlisted uses are unknown, so only the sum over the nodes is true.
+    if !lists_all_uses(full_preview) {
+        return preview;
+    }
+
     let mut seen = BTreeSet::new();
     preview.entities.retain(|entity| {
         entity.declared_in.is_empty()
@@ -122,13 +124,13 @@ fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
 
     let mut lines: Vec<String> = commands
         .iter()
-        .take(MAX_NAMED_USES)
+        .take(MAX_COMMANDS)
         .map(ToString::to_string)
         .collect();
-    if commands.len() > MAX_NAMED_USES {
+    if commands.len() > MAX_COMMANDS {
         lines.push(format!(
             "and {} more; -o json lists them",
-            commands.len() - MAX_NAMED_USES
+            commands.len() - MAX_COMMANDS
         ));
     }
     if has_unnamed {
@@ -141,14 +143,33 @@ fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
     lines
 }
 
-/// Says where a configuration is declared, as in "kong-1: /etc/kong/kong.yml (route r-7)".
-fn describe_declaration(entity: &EntityView) -> String {
-    let what = if entity.attached_to.is_empty() {
-        "global".to_owned()
-    } else {
-        entity.attached_to.join(" with ")
-    };
-    format!("{}: {} ({what})", entity.node, entity.declared_in)
+fn lists_all_uses(preview: &RemovePreview) -> bool {
+    preview.references as usize <= preview.entities.len()
+}
+
+/// A line for each file with entries of people, as in "kong-1: /etc/kong/kong.yml (route r-7)".
+fn list_files_to_edit(entities: &[EntityView], is_complete: bool) -> Vec<String> {
+    let mut uses_by_file = BTreeMap::<_, Vec<String>>::new();
+    for entity in entities
+        .iter()
+        .filter(|entity| !entity.declared_in.is_empty() && !entity.managed && !entity.from_ingress)
+    {
+        let what = if entity.attached_to.is_empty() {
+            "global".to_owned()
+        } else {
+            entity.attached_to.join(" with ")
+        };
+        uses_by_file
+            .entry((&entity.node, &entity.declared_in))
+            .or_default()
+            .push(what);
+    }
+
+    let bound = if is_complete { "" } else { "at least " };
+    uses_by_file
+        .iter()
+        .map(|((node, file), uses)| format!("{node}: {file} ({bound}{})", join_names(uses)))
+        .collect()
 }
 
 /// Says what uses the plugin, as in "is used by 2 routes and 1 service: route r-7, …."
@@ -167,7 +188,7 @@ fn describe_uses(preview: &RemovePreview) -> String {
         .entities
         .iter()
         .filter(|entity| !entity.attached_to.is_empty())
-        .take(MAX_NAMED_USES)
+        .take(MAX_NAMED)
         .map(|entity| entity.attached_to.join(" with "))
         .collect();
     // A global use has no name, and the scopes already mention it.
@@ -205,9 +226,19 @@ fn describe_loss(preview: &RemovePreview) -> String {
 /// Counts the uses by scope, as in "2 routes and 1 service". If the preview does not list all uses,
 /// gives only their total.
 fn describe_scopes(preview: &RemovePreview) -> String {
-    if preview.references as usize > preview.entities.len() {
-        return plural::count(preview.references, "configuration");
+    if !lists_all_uses(preview) {
+        let total = plural::count(preview.references, "configuration");
+        let is_per_node = preview
+            .entities
+            .iter()
+            .any(|entity| !entity.node.is_empty());
+        return if is_per_node {
+            format!("{total} on {}", preview.asked)
+        } else {
+            total
+        };
     }
+
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for entity in &preview.entities {
         *counts.entry(entity.scope.as_str()).or_default() += 1;
@@ -291,7 +322,7 @@ mod tests {
     fn uses_beyond_the_list_are_counted() {
         let mut many = preview(&[("route", "route r"); 12]);
         assert!(
-            describe_uses(&many).ends_with("route r and 2 more."),
+            describe_uses(&many).ends_with("route r and 9 more."),
             "{}",
             describe_uses(&many)
         );
@@ -334,7 +365,7 @@ mod tests {
         let text = describe_removal(&many);
         assert_eq!(
             text.matches("kubectl delete").count(),
-            MAX_NAMED_USES,
+            MAX_COMMANDS,
             "{text}"
         );
         assert!(text.contains("and 2 more; -o json"), "{text}");
@@ -354,5 +385,19 @@ mod tests {
             "{text}"
         );
         assert!(!text.contains("lose"), "{text}");
+    }
+
+    #[test]
+    fn a_partial_list_of_copies_gives_the_sum_over_the_nodes() {
+        let mut many = preview(&[("route", "route r"); 12]);
+        for entity in &mut many.entities {
+            entity.node = "a".into();
+            entity.declared_in = "kong.yml".into();
+        }
+        many.references = 24;
+        many.asked = "a, b".into();
+        let text = describe_removal(&many);
+        assert!(text.contains("by 24 configurations on a, b"), "{text}");
+        assert_eq!(text.matches("kong.yml").count(), 1, "{text}");
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::{Failure, KongState, NodeStatus, Stage};
@@ -55,7 +56,7 @@ pub fn find_missing(plugins_in_use: &PluginsInUse<'_>, status: &NodeStatus) -> O
 
     let message = format!(
         "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
-        missing_plugins.join(", ")
+        join_names(&missing_plugins)
     );
     let failure = Failure::new(Code::IN_USE_NOT_ENABLED, message).with_plugins(missing_plugins);
     Some(failure.into())

@@ -4,6 +4,7 @@
 //! A *condition* is a problem or note in a node's view. A person *holds* a node or group to keep
 //! kctl from changing it. A node is *leaving* while it is being decommissioned.
 
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::node_state::NodeState;
@@ -181,7 +182,7 @@ fn reference_condition(group: &Group, id: &NodeId, fleet: &Fleet) -> Option<v1::
     let task = fleet.status(id)?.task.as_ref()?;
     let (plugin, count) = leftovers::count_references(group, task)?;
     let nodes: Vec<_> = group.leftovers[plugin].keys().map(NodeId::as_str).collect();
-    let nodes = nodes.join(", ");
+    let nodes = join_names(&nodes);
     let message = format!(
         "{} of {plugin} {} created after its removal, through the nodes that still have \
          it: {nodes}. The other nodes cannot load any plugin change until you delete its \

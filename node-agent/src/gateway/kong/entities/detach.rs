@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::plural;
@@ -30,8 +31,6 @@ use crate::guarded::Place;
 /// Scans further apart than this belong to different removals.
 const MAX_SCAN_GAP: Duration = Duration::from_secs(30);
 
-/// Configurations that a message names.
-const MAX_NAMED: usize = 3;
 const DECLARED_STRING: &str = "declarative_config_string";
 
 /// The progress of each removal that waits for data planes.

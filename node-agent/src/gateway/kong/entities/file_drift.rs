@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::declarative::{self, Difference, DifferenceKind, Edit, Entities};
+use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -16,9 +17,6 @@ use crate::gateway::admin_api::AdminApi;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_plugins::invalid;
 use crate::gateway::kong::Kong;
-
-/// Differences that a message names.
-const MAX_NAMED: usize = 5;
 
 impl Kong {
     /// Checks that a reload neither drops nor changes an entity, except those of `removed` plugins.

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure, PostedConfig};
 use tokio::sync::Mutex;
@@ -116,7 +117,7 @@ impl Kong {
                 let message = format!(
                     "kctl cannot read {POSTED_CONFIG_NAME}, so it does not reload Kong without \
                      {}: {}",
-                    Vec::from_iter(dropped).join(", "),
+                    join_names(&Vec::from_iter(dropped)),
                     failure.message
                 );
                 Err(Failure::new(failure.code, message))

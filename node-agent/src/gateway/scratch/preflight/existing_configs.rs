@@ -12,6 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::compare::live_scope;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::Secrets;
+use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::spec::{Entity, Failure};
@@ -19,8 +20,8 @@ use serde_json::{Value, json};
 
 use crate::gateway::admin_api::AdminApi;
 
-/// An error names at most this many rejected configurations.
-const MAX_NAMED: usize = 20;
+/// An error quotes Kong on at most this many rejected configurations.
+const MAX_QUOTED: usize = 20;
 const CONCURRENT_VALIDATIONS: usize = 8;
 
 /// The paths of hidden fields, by entity id. A field is hidden if the database has a value for it,
@@ -45,8 +46,9 @@ pub struct ExistingConfigs {
 /// A configuration that the new release rejects.
 struct Rejection {
     body: Value,
-    /// The entity's id and Kong's messages, with secrets masked.
-    details: String,
+    id: String,
+    /// Kong's messages, with secrets masked.
+    reason: String,
 }
 
 impl ExistingConfigs {
@@ -110,21 +112,35 @@ impl ExistingConfigs {
             .iter()
             .map(|(field, message)| format!("{field}: {}", secrets.scrub(&body, message)))
             .collect();
-        let details = format!("({}): {}", entity.id, messages.join(", "));
-        Ok(Some(Rejection { body, details }))
+        Ok(Some(Rejection {
+            body,
+            id: entity.id.clone(),
+            reason: messages.join(", "),
+        }))
     }
 
     async fn describe(&self, rejections: &[Rejection]) -> String {
         let mut descriptions = Vec::new();
-        for Rejection { body, details } in rejections.iter().take(MAX_NAMED) {
+        let mut reasons = BTreeSet::new();
+        for Rejection { body, id, reason } in rejections {
+            // After the first examples, only another reason tells the user more.
+            let limit = if reasons.insert(reason) {
+                MAX_QUOTED
+            } else {
+                MAX_NAMED
+            };
+            if descriptions.len() >= limit {
+                continue;
+            }
+
             let scope = match &self.node_api {
                 Some(api) => api.scope_of(body).await,
                 None => body.as_object().map(live_scope).unwrap_or_default(),
             };
-            descriptions.push(format!("{} {details}", scope.describe()));
+            descriptions.push(format!("{} ({id}): {reason}", scope.describe()));
         }
 
-        let more = match rejections.len().saturating_sub(MAX_NAMED) {
+        let more = match rejections.len() - descriptions.len() {
             0 => String::new(),
             count => format!("; and {count} more"),
         };

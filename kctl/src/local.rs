@@ -24,6 +24,7 @@ use crate::client::Client;
 use crate::command_effect::Effect;
 use crate::fail::{CliError, Outcome};
 use crate::output;
+use crate::output::plain_note;
 use daemons::Daemons;
 use directory::Directory;
 pub use request::Request;
@@ -57,7 +58,7 @@ pub async fn run(
         }
         // To tell whether the change harms clients, the agent needs the traffic from before it.
         if request.is_watched && !gateway.has_traffic_history() {
-            eprintln!(
+            plain_note!(
                 "… measuring the traffic for {BASELINE:?}, \
                  because Kong has no access log with times"
             );
@@ -67,7 +68,7 @@ pub async fn run(
         directory.begin_command(&mut cli.command)?;
         let outcome = command(cli, client.clone()).await;
         if matches!(outcome, Err(CliError::Unfinished)) {
-            eprintln!(
+            plain_note!(
                 "nothing continues or watches the change until the next command with --local"
             );
             return outcome;
@@ -94,7 +95,7 @@ fn warn_of_other_nodes(kong: &KongFacts) {
         _ if !kong.datastore.is_empty() => "Kong has a database. Other nodes that share it",
         _ => return,
     };
-    eprintln!(
+    plain_note!(
         "▲ {others} need the same plugins and get the same configurations; \
          --local changes only this node"
     );

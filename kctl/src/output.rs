@@ -2,8 +2,11 @@
 //!
 //! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`], which adapt
 //! the commands in them for `--local`. Users' data goes through [`Printer::print_data`],
-//! [`Printer::print_list`] and [`Printer::print_text`], which change nothing.
+//! [`Printer::print_list`] and [`Printer::print_text`], which change nothing. Notes and
+//! [`Printer::print_report`] also break long lines.
 
+mod fold;
+mod groups;
 mod suggestions;
 
 use std::collections::BTreeMap;
@@ -14,6 +17,8 @@ use serde::Serialize;
 
 use crate::cli::{Format, Global};
 use crate::fail::{CliError, Outcome};
+pub use fold::{MAX_WIDTH, fold, fold_to};
+pub use groups::{group_by_key, is_many, merge_facts};
 #[cfg(test)]
 pub use suggestions::adapt_for_local;
 pub use suggestions::{adapt_suggestions, suggest_local_commands};
@@ -21,10 +26,18 @@ pub use suggestions::{adapt_suggestions, suggest_local_commands};
 /// Like `eprintln!`, for a sentence that may suggest a command.
 macro_rules! note {
     ($($argument:tt)*) => {
-        eprintln!("{}", $crate::output::adapt_suggestions(&format!($($argument)*)))
+        $crate::output::plain_note!("{}", $crate::output::adapt_suggestions(&format!($($argument)*)))
     };
 }
 pub(crate) use note;
+
+/// Like [`note!`], but does not adapt commands.
+macro_rules! plain_note {
+    ($($argument:tt)*) => {
+        eprintln!("{}", $crate::output::fold(&format!($($argument)*)))
+    };
+}
+pub(crate) use plain_note;
 
 /// The longest list of nodes or problems that a description shows in full.
 const LIST_LIMIT: usize = 20;
@@ -101,6 +114,16 @@ impl Printer {
         text: impl FnOnce() -> String,
     ) -> Outcome {
         self.print_data(value, name, || adapt_suggestions(&text()))
+    }
+
+    /// Like [`Self::print_value`], and breaks long lines. Not for a text that has a token.
+    pub fn print_report<T: Serialize>(
+        &self,
+        value: &T,
+        name: &str,
+        text: impl FnOnce() -> String,
+    ) -> Outcome {
+        self.print_data(value, name, || fold(&adapt_suggestions(&text())))
     }
 
     /// Like [`Self::print_value`], for a text with users' data, such as reasons or source code.

@@ -2,14 +2,17 @@
 //! as plain [`lines`] or JSON. [`verdict`] explains an operation that did not succeed.
 
 mod bars;
+mod batch;
 mod dropped;
 mod lines;
 pub mod verdict;
 mod waits;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::iter::once;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,6 +21,7 @@ use indicatif::MultiProgress;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::operation::{NodeResult, Phase};
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
 use kctl_shared::route_table::{self, RouteTable};
@@ -25,13 +29,17 @@ use kctl_shared::route_table::{self, RouteTable};
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_suggestions, note, prefix_lines, render_table, warn};
+use crate::output::{adapt_suggestions, is_many, note, prefix_lines, render_table, warn};
 use bars::Bars;
+use batch::BatchLines;
 use lines::Lines;
 pub use waits::{WaitThrottle, is_ordinary};
 
 /// How often to check whether a wait has become long enough to print, while no update arrives.
 const TICK: Duration = Duration::from_millis(500);
+
+/// Global like standard error, on which the findings of a rehearsal were printed.
+static HAS_SHOWN_FINDINGS: AtomicBool = AtomicBool::new(false);
 
 /// The operation is paused after the step that `--step` named.
 pub fn has_stopped(view: &OperationView) -> bool {
@@ -94,6 +102,34 @@ pub async fn follow_all(
     until: fn(&OperationView) -> bool,
 ) -> Outcome<Vec<OperationView>> {
     let bars = MultiProgress::new();
+    let display = || ProgressMode::new(style, &bars, timeout);
+    watch_all(client, operations, style, timeout, until, display).await
+}
+
+/// Like [`follow_all`], but many operations share their lines. These leave out what was checked on
+/// traffic, so the caller must print that.
+pub async fn follow_batch(
+    client: &Client,
+    operations: &[(String, String)],
+    style: ProgressStyle,
+    timeout: Option<Duration>,
+) -> Outcome<Vec<OperationView>> {
+    if !is_many(operations.len()) || matches!(style, ProgressStyle::Json | ProgressStyle::None) {
+        return follow_all(client, operations, style, timeout, is_done).await;
+    }
+    let lines = RefCell::new(BatchLines::new(operations.len(), timeout));
+    let display = || ProgressMode::Batch(&lines);
+    watch_all(client, operations, style, timeout, is_done, display).await
+}
+
+async fn watch_all<'a>(
+    client: &Client,
+    operations: &[(String, String)],
+    style: ProgressStyle,
+    timeout: Option<Duration>,
+    until: fn(&OperationView) -> bool,
+    display: impl Fn() -> ProgressMode<'a>,
+) -> Outcome<Vec<OperationView>> {
     let width = operations
         .iter()
         .map(|(label, _)| label.len())
@@ -106,15 +142,9 @@ pub async fn follow_all(
             format!("{label:width$}  ")
         }
     };
-    let watches = operations.iter().map(|(plugin, id)| {
-        watch(
-            client,
-            id,
-            pad_label(plugin),
-            ProgressMode::new(style, &bars, timeout),
-            until,
-        )
-    });
+    let watches = operations
+        .iter()
+        .map(|(plugin, id)| watch(client, id, pad_label(plugin), display(), until));
 
     let deadline = tokio::time::sleep(timeout.unwrap_or(Duration::MAX));
 
@@ -158,7 +188,7 @@ async fn watch(
     client: &Client,
     id: &str,
     label: String,
-    mut display: ProgressMode,
+    mut display: ProgressMode<'_>,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<OperationView> {
     let mut shown_findings = Vec::new();
@@ -200,7 +230,7 @@ async fn watch(
                 Ok(Ok(None) | Err(_)) => break,
                 Err(_no_update) => {
                     // Plain lines mention a wait once it has lasted long enough.
-                    if matches!(display, ProgressMode::Lines(_))
+                    if matches!(display, ProgressMode::Lines(_) | ProgressMode::Batch(_))
                         && let Some(view) = &last_view
                     {
                         display.update(view, &label);
@@ -211,14 +241,15 @@ async fn watch(
     }
 }
 
-enum ProgressMode {
+enum ProgressMode<'a> {
+    Batch(&'a RefCell<BatchLines>),
     Bars(Bars),
     Lines(Lines),
     Json,
     Nothing,
 }
 
-impl ProgressMode {
+impl ProgressMode<'_> {
     fn new(style: ProgressStyle, bars: &MultiProgress, timeout: Option<Duration>) -> Self {
         match style {
             ProgressStyle::Auto if io::stderr().is_terminal() => Self::Bars(Bars::new(bars)),
@@ -237,6 +268,11 @@ impl ProgressMode {
                     note!("{label}{line}");
                 }
             }
+            Self::Batch(lines) => {
+                for line in lines.borrow_mut().take_new_lines(view) {
+                    note!("{line}");
+                }
+            }
             Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),
             Self::Nothing => {}
         }
@@ -245,6 +281,7 @@ impl ProgressMode {
     /// Prints the findings of a rehearsal. They are results, so `--progress none` shows them too.
     fn print_findings(&self, findings: &[String], label: &str) {
         let print = || {
+            HAS_SHOWN_FINDINGS.store(true, Ordering::Relaxed);
             for line in findings {
                 note!("{label}{:14} {line}", "rehearsal");
             }
@@ -252,6 +289,8 @@ impl ProgressMode {
         match self {
             Self::Bars(bars) => bars.print_above(print),
             Self::Lines(_) | Self::Nothing => print(),
+            // Its shared lines have them.
+            Self::Batch(_) => HAS_SHOWN_FINDINGS.store(true, Ordering::Relaxed),
             // The JSON of the operation has them.
             Self::Json => {}
         }
@@ -268,7 +307,8 @@ fn count_verified_nodes(step: &StepView) -> usize {
     step.nodes_with(NodeResult::Verified).count()
 }
 
-fn describe_wait(wait: &WaitingOn) -> String {
+/// `other_nodes` wait for the same reason.
+fn describe_wait(wait: &WaitingOn, other_nodes: usize) -> String {
     let WaitingOn {
         node,
         reason,
@@ -282,11 +322,15 @@ fn describe_wait(wait: &WaitingOn) -> String {
     };
     // An open websocket makes this wait endless, although nothing is broken.
     let advice = if *reason == Code::OLD_WORKERS {
-        "; websockets and long requests keep workers alive: kctl explain OLD_WORKERS"
+        "\n  websockets and long requests keep workers alive: kctl explain OLD_WORKERS"
     } else {
         ""
     };
-    format!("waiting on {subject}{reason} {message}{advice}")
+    let others = match other_nodes {
+        0 => String::new(),
+        more => format!(" (and {})", plural::count(more, "more node")),
+    };
+    format!("waiting on {subject}{reason} {message}{others}{advice}")
 }
 
 /// What clients get from the former release and from the new one: a table of the nodes, and one of

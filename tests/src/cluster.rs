@@ -55,7 +55,8 @@ impl KctlOutput {
 
 impl From<Output> for KctlOutput {
     fn from(output: Output) -> Self {
-        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+        // Where kctl breaks a long sentence depends on the lengths of paths and figures.
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).replace("\n    ↪", "");
         record_observation(Self {
             code: output.status.code().unwrap_or(-1),
             stdout: text(output.stdout),

@@ -49,5 +49,5 @@ fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
         view.cluster = None;
     }
     ctx.printer
-        .print_value(&view, "status", || text::describe(&ctx.printer, &view))
+        .print_report(&view, "status", || text::describe(&ctx.printer, &view))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{NodeResult, StepPhase};
 use kctl_shared::operation_log::step_title;
@@ -10,12 +11,13 @@ use kctl_shared::proto::v1::{OperationView, StepView};
 use kctl_shared::spec::StepWord;
 
 use super::{count_verified_nodes, describe_wait, render_traffic_table};
+use crate::output::{MAX_WIDTH, fold, fold_to};
 
 /// Widest bar on a terminal.
 const BAR_WIDTH: u64 = 18;
 
-/// How many busy nodes are named beside a bar.
-const MAX_NODES_NAMED: usize = 4;
+/// The most characters that the title, the bar and the count of nodes take.
+const MESSAGE_COLUMN: usize = 50;
 
 pub struct Bars {
     /// Shared by all operations of the command.
@@ -48,7 +50,7 @@ impl Bars {
         let notes = self
             .notes
             .get_or_insert_with(|| self.display.add(new_bar(1, "{msg}")));
-        notes.set_message(lines.join("\n"));
+        notes.set_message(fold(&lines.join("\n")));
     }
 
     fn update_step(&mut self, index: usize, step: &StepView, label: &str) {
@@ -59,7 +61,10 @@ impl Bars {
         });
         bar.set_length(step.nodes.len().max(1) as u64);
         bar.set_position(count_verified_nodes(step) as u64);
-        bar.set_message(describe_step(step));
+        let room = MAX_WIDTH
+            .saturating_sub(MESSAGE_COLUMN + label.len())
+            .max(MESSAGE_COLUMN);
+        bar.set_message(fold_to(&describe_step(step), room));
         if step.finished_at.is_some() && !bar.is_finished() {
             // Unlike `finish`, this does not fill the bar of a step that failed.
             bar.abandon();
@@ -92,11 +97,8 @@ fn describe_step(step: &StepView) -> String {
         .nodes
         .iter()
         .filter(|n| n.status != NodeResult::Verified && n.status != StepWord::Pending);
-    let words: Vec<_> = busy
-        .take(MAX_NODES_NAMED)
-        .map(|n| format!("{} {}", n.node, n.status))
-        .collect();
-    words.join(", ")
+    let words: Vec<_> = busy.map(|n| format!("{} {}", n.node, n.status)).collect();
+    join_names(&words)
 }
 
 /// Why the operation waits. `IN_PROGRESS` is left out, because the steps show it.
@@ -104,6 +106,6 @@ fn describe_waits(view: &OperationView) -> Vec<String> {
     view.waiting_on
         .iter()
         .filter(|w| w.reason != Code::IN_PROGRESS)
-        .map(describe_wait)
+        .map(|wait| describe_wait(wait, 0))
         .collect()
 }

@@ -5,6 +5,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{ConfigHistoryRequest, DroppedValuesView, OperationView};
 
 use crate::client::{Client, ConfigApi};
+use crate::output::fold;
 
 pub(super) async fn show(client: &Client, operations: &[OperationView]) {
     let Some(upgrade) = operations
@@ -26,7 +27,7 @@ pub(super) async fn show(client: &Client, operations: &[OperationView]) {
         .iter()
         .filter(|dropped| operations.iter().any(|view| view.id == dropped.operation))
     {
-        eprint!("{}", describe(dropped));
+        eprint!("{}", fold(&describe(dropped)));
     }
 }
 

@@ -54,14 +54,7 @@ impl Lines {
             .values()
             .filter_map(|waits| waits.split_first())
         {
-            lines.push(match others.len() {
-                0 => describe_wait(first),
-                more => format!(
-                    "{} (and {})",
-                    describe_wait(first),
-                    plural::count(more, "more node")
-                ),
-            });
+            lines.push(describe_wait(first, others.len()));
         }
 
         // The user needs the traffic figures to decide whether a paused operation continues.
@@ -85,7 +78,7 @@ impl Lines {
     }
 }
 
-fn describe_result(step: &StepView) -> String {
+pub(super) fn describe_result(step: &StepView) -> String {
     let nodes = format!(
         "{}/{}",
         count_verified_nodes(step),

@@ -5,6 +5,7 @@
 //! restore a configuration. That fails the command too.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -13,23 +14,80 @@ use kctl_shared::operation::{NodeResult, Phase, StepKind};
 use kctl_shared::operation_log::step_title;
 use kctl_shared::proto::v1::{NodeStepView, OperationView};
 
-use super::has_stopped;
+use super::{HAS_SHOWN_FINDINGS, has_stopped};
 use crate::client::Client;
 use crate::fail::{CliError, Outcome};
-use crate::output::note;
+use crate::output::{group_by_key, note, plain_note};
 
 /// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
-    // Collect first, so that the details of every failed operation are printed.
-    let outcomes: Vec<Outcome> = views
-        .iter()
-        .map(|view| ensure_succeeded(client, view))
-        .collect();
-    if outcomes.iter().all(Result::is_ok) {
+    // The causes come before the operations that only followed them.
+    let mut views = Vec::from_iter(views);
+    views.sort_by_key(|view| has_followed_batch(view));
+
+    let mut explained = Vec::new();
+    let mut followers = Vec::new();
+    for view in views {
+        if is_explained_by(view, &explained) {
+            followers.extend(
+                view.error
+                    .iter()
+                    .map(|error| (&error.code, view.plugins.join(" "))),
+            );
+        } else if ensure_succeeded(client, view).is_err() {
+            explained.push(view);
+        }
+    }
+    for (code, plugins) in group_by_key(followers) {
+        note!("↺ Also rolled back: {}   {code}", join_names(&plugins));
+    }
+    if explained.is_empty() {
         Ok(())
     } else {
         Err(CliError::OperationFailed)
     }
+}
+
+fn has_followed_batch(view: &OperationView) -> bool {
+    view.error
+        .as_ref()
+        .is_some_and(|error| error.code == Code::BATCH_WENT_BACK)
+}
+
+/// Whether the operation has rolled back completely, and has no error that the `others` lack.
+fn is_explained_by(view: &OperationView, others: &[&OperationView]) -> bool {
+    let errors = list_errors(view);
+    let known: Vec<_> = others.iter().copied().flat_map(list_errors).collect();
+    !others.is_empty()
+        && view.error.is_some()
+        && evidence::describe_rollback(view).is_some()
+        && errors.iter().all(|error| {
+            known.iter().any(|other| {
+                other.message == error.message || other.without_release == error.without_release
+            })
+        })
+}
+
+struct ErrorText<'a> {
+    message: &'a str,
+    /// The plugins of a batch share their traffic, so each reports the same harm under its own name.
+    without_release: String,
+}
+
+fn list_errors(view: &OperationView) -> Vec<ErrorText<'_>> {
+    let release = format!("{} {}", view.plugins.join(" "), view.version);
+    let own_error = view.error.iter().filter(|_| !has_followed_batch(view));
+    view.steps
+        .iter()
+        .flat_map(|step| &step.nodes)
+        .filter(|node| node.status == NodeResult::Failed || node.status == NodeResult::Excused)
+        .map(|node| &node.message)
+        .chain(own_error.map(|error| &error.message))
+        .map(|message| ErrorText {
+            message,
+            without_release: message.replace(&release, ""),
+        })
+        .collect()
 }
 
 /// Fails if the operation did, after printing the details to standard error.
@@ -48,7 +106,7 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
         note!("▲ {node}: {}", step.message);
     }
     for excuse in &view.excused {
-        eprintln!("~ excused {}: {}", excuse.node, excuse.reason);
+        plain_note!("~ excused {}: {}", excuse.node, excuse.reason);
     }
     print_failures(view);
     print_rejected_configs(view);
@@ -85,28 +143,57 @@ fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeSte
     last_steps
 }
 
+/// Prints each error once, although several nodes and the operation itself may have it.
 fn print_failures(view: &OperationView) {
+    let mut failures = Vec::new();
     for step in &view.steps {
         for node in step.nodes_with(NodeResult::Failed) {
-            // That is no fault of the node, and the findings have been printed.
-            if node.code == Code::REHEARSAL_FAILED {
-                continue;
+            // That is no fault of the node, and the operation's error has it.
+            if node.code != Code::REHEARSAL_FAILED {
+                failures.push(((step_title(step), &node.code, &node.message), &node.node));
             }
-            note!("✖ {}: {} failed", step_title(step), node.node);
-            note!("    {}", node.message);
-            note!("    {}", node.code);
         }
     }
-    if let Some(error) = &view.error {
+    let failures = group_by_key(failures);
+    for ((title, code, message), nodes) in &failures {
+        note!("✖ {title}: {} failed", join_names(nodes));
+        note!("    {message}");
+        note!("    {code}");
+    }
+
+    let Some(error) = &view.error else {
+        return;
+    };
+    let result = format!(
+        "✖ {} {} {}",
+        view.verb(),
+        view.plugins.join(" "),
+        view.phase.to_lowercase()
+    );
+    let is_printed = failures
+        .iter()
+        .any(|((_, code, message), _)| **code == error.code && error.message.ends_with(*message));
+    if is_printed {
+        note!("{result}");
+    } else {
         note!(
-            "✖ {} {} {}: {} {}",
-            view.kind,
-            view.plugins.join(" "),
-            view.phase.to_lowercase(),
+            "{result}: {} {}",
             error.code,
-            error.message
+            omit_shown_findings(view, &error.message)
         );
     }
+}
+
+fn omit_shown_findings(view: &OperationView, message: &str) -> String {
+    let mut message = message.to_owned();
+    if HAS_SHOWN_FINDINGS.load(Ordering::Relaxed)
+        && let Some(rehearsal) = &view.rehearsal
+    {
+        for difference in &rehearsal.differences {
+            message = message.replace(&difference.message, "see above");
+        }
+    }
+    message
 }
 
 fn print_rejected_configs(view: &OperationView) {
@@ -125,7 +212,7 @@ fn print_rejected_configs(view: &OperationView) {
         } else {
             ""
         };
-        eprintln!("    {prefix}{}", refused.message);
+        plain_note!("    {prefix}{}", refused.message);
     }
 }
 

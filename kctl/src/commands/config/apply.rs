@@ -166,7 +166,7 @@ async fn execute(
             ProgressStyle::Auto | ProgressStyle::Plain
         )
     {
-        eprint!("{}", report.render());
+        eprint!("{}", report.render_briefly());
     }
 
     if let Some(first_values) = &plan.first_values {
@@ -322,6 +322,9 @@ pub async fn install_and_apply(
     };
     let watch = args.rollout.watch;
     install::run(ctx, args, sources).await?;
+    if flow.detach && !files.request.configs.is_empty() {
+        eprintln!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
+    }
     // After a dry run or with --detach, the nodes do not have the plugin yet.
     if files.request.configs.is_empty() || flow.dry_run || flow.detach {
         return Ok(());

@@ -19,7 +19,7 @@ use crate::cli::{FlowArgs, ProgressStyle};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::note;
+use crate::output::{note, plain_note};
 use crate::progress::{WaitThrottle, show_warnings};
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -46,7 +46,7 @@ pub async fn wait_and_print(
     show_warnings(flow.progress, &report.describe_unlisted());
     let name = format!("config/{revision}");
     if flow.detach {
-        return ctx.printer.print_value(&inline_json(&report), &name, || {
+        return ctx.printer.print_report(&inline_json(&report), &name, || {
             format!("revision {revision}\n")
         });
     }
@@ -63,18 +63,18 @@ pub async fn wait_and_print(
     if let Some(harm) = &own_revision.harm {
         if !ctx.printer.is_table() {
             ctx.printer
-                .print_value(&inline_json(&report), &name, String::new)?;
+                .print_report(&inline_json(&report), &name, String::new)?;
         }
         note!("{}", describe_harm(&own_revision, harm, &newest, group));
         return Err(CliError::OperationFailed);
     }
 
-    ctx.printer.print_value(&inline_json(&report), &name, || {
+    ctx.printer.print_report(&inline_json(&report), &name, || {
         describe_result(revision, &own_revision, &newest, group)
     })?;
 
     for problem in &newest.refused {
-        eprintln!(
+        plain_note!(
             "✖ Kong rejected {}\n    {}",
             report.masked_values.mask_text(&problem.message),
             problem.code
@@ -178,7 +178,7 @@ fn describe_result(
         SuggestedCommand::new("config undo").group(group)
     );
     format!(
-        "{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n",
+        "{mark} Kong has revision {revision}: {}.{undo}\n  Traffic: {checked}.\n",
         newest.summary
     )
 }

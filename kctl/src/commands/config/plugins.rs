@@ -106,9 +106,11 @@ impl PluginChanges {
             );
         }
         let mut changed = Vec::new();
-for batch in batches.all { changed.extend(changes.pack_changed(ctx, batch).await?); }
-candidates.extend(prepare(ctx, changed, &changes.options).await?);
-if !candidates.is_empty() {
+        for batch in batches.all {
+            changed.extend(changes.pack_changed(ctx, batch).await?);
+        }
+        candidates.extend(prepare(ctx, changed, &changes.options).await?);
+        if !candidates.is_empty() {
             changes.installs = check_for_group(ctx, candidates, &changes.options).await?;
         }
 

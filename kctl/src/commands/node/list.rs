@@ -6,7 +6,9 @@ use kctl_shared::reach::state_on;
 
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, build_table, or_dash, sort_naturally, symbol, with_symbol};
+use crate::output::{
+    Table, build_table, count_states, is_many, or_dash, sort_naturally, symbol, with_symbol,
+};
 use crate::query::all_nodes;
 
 pub async fn run(ctx: &CommandContext) -> Outcome {
@@ -14,17 +16,44 @@ pub async fn run(ctx: &CommandContext) -> Outcome {
     ctx.printer.print_list(
         &nodes,
         |node| format!("node/{}", node.id),
-        |_| node_table(sort_naturally(&nodes, |node| &node.id)),
+        |wide| {
+            let describe = if wide {
+                list_plugins
+            } else {
+                summarize_plugins
+            };
+            build_node_table(sort_naturally(&nodes, |node| &node.id), describe)
+        },
     )
 }
 
 pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
+    build_node_table(nodes, summarize_plugins)
+}
+
+fn list_plugins(node: &NodeView) -> String {
+    let plugins: Vec<_> = node
+        .plugins
+        .iter()
+        .map(|p| format!("{} {} {}", symbol(state_on(node, p)), p.name, p.version))
+        .collect();
+    plugins.join(", ")
+}
+
+/// Names a few plugins, and counts many: `✖ 1 failed, ✔ 51 healthy`.
+fn summarize_plugins(node: &NodeView) -> String {
+    if is_many(node.plugins.len()) {
+        count_states(node.plugins.iter().map(|plugin| state_on(node, plugin)))
+    } else {
+        list_plugins(node)
+    }
+}
+
+fn build_node_table<'a>(
+    nodes: impl IntoIterator<Item = &'a NodeView>,
+    describe_plugins: fn(&NodeView) -> String,
+) -> Table {
     let row = |node: &NodeView| {
-        let plugins: Vec<_> = node
-            .plugins
-            .iter()
-            .map(|p| format!("{} {} {}", symbol(state_on(node, p)), p.name, p.version))
-            .collect();
         vec![
             node.id.clone(),
             node.group.clone(),
@@ -37,7 +66,7 @@ pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
             }
             .into(),
             or_dash(&node.agent_version),
-            plugins.join(", "),
+            describe_plugins(node),
         ]
     };
     build_table(

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::attention::join_names;
 use kctl_shared::operation::Phase;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{BatchAccepted, OperationView};
@@ -15,20 +16,21 @@ use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::Outcome;
-use crate::output::prefix_lines;
+use crate::output::{is_many, prefix_lines};
 use crate::progress::{self, verdict};
 
 /// Ends a command for `plugins`, which have the order of `accepted`: prints the plan of a dry run,
 /// the ids with `--detach`, or follows all operations to their end. Fails if one of them fails.
 ///
 /// `describe_success` gets a plugin's name, its operation (`None` if there was nothing to do) and
-/// the leader's note about what is left to do.
+/// the leader's note about what is left to do. `describe_many` replaces it if many plugins succeed.
 pub async fn finish(
     ctx: &CommandContext,
     accepted: BatchAccepted,
     flow: &FlowArgs,
     plugins: &[String],
     describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
+    describe_many: impl Fn(&[summary::Success<'_>]) -> String,
 ) -> Outcome {
     let warnings = accepted.operations.iter().flat_map(|part| &part.warnings);
     progress::show_warnings(flow.progress, warnings);
@@ -52,29 +54,40 @@ pub async fn finish(
         }
     }
 
-    let operations = progress::follow_all(
-        &ctx.client,
-        &plugins_and_ids,
-        flow.progress,
-        flow.timeout,
-        progress::is_done,
-    )
-    .await?;
+    let operations =
+        progress::follow_batch(&ctx.client, &plugins_and_ids, flow.progress, flow.timeout).await?;
     change::warn_of_node_conditions(ctx, &operations).await;
 
     let output = json!({"batch": accepted.batch, "operations": operations});
     ctx.printer
-        .print_value(&output, &resource_names(plugins), || {
+        .print_report(&output, &resource_names(plugins), || {
             let mut results = Vec::new();
-            for plugin in unchanged_plugins {
-                results.push(describe_success(plugin, None, ""));
+            if is_many(unchanged_plugins.len()) {
+                results.push(format!(
+                    "✔ nothing to do for {}.\n",
+                    join_names(&unchanged_plugins)
+                ));
+            } else {
+                results.extend(
+                    unchanged_plugins
+                        .iter()
+                        .map(|plugin| describe_success(plugin, None, "")),
+                );
             }
+
+            let mut successes = Vec::new();
             for view in &operations {
                 if progress::has_stopped(view) {
                     // The removal has paused after the step that `--step` named.
                     results.push(summary::describe_stopped_removal(view));
                 } else if view.phase == Phase::Succeeded {
-                    let note = notes_by_id.get(&view.id).copied().unwrap_or_default();
+                    successes.push((view, notes_by_id.get(&view.id).copied().unwrap_or_default()));
+                }
+            }
+            if is_many(successes.len()) && successes.iter().all(|(view, _)| !view.partial) {
+                results.push(describe_many(&successes));
+            } else {
+                for (view, note) in successes {
                     results.push(describe_success(&view.plugins.join(" "), Some(view), note));
                 }
             }
@@ -98,7 +111,7 @@ fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> Outcome {
     let ids: Vec<&str> = operations.iter().map(|view| view.id.as_str()).collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
     ctx.printer
-        .print_value(&output, &ids.join("\n"), || prefix_lines("", &ids))
+        .print_report(&output, &ids.join("\n"), || prefix_lines("", &ids))
 }
 
 fn print_plan(
@@ -114,7 +127,7 @@ fn print_plan(
         .collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
     ctx.printer
-        .print_value(&output, &resource_names(plugins), || {
+        .print_report(&output, &resource_names(plugins), || {
             let mut text = String::new();
             for (plugin, part) in plugins.iter().zip(&accepted.operations) {
                 let Some(view) = &part.operation else {

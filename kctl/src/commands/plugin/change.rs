@@ -141,19 +141,21 @@ pub async fn finish(
     let Some(view) = &accepted.operation else {
         return ctx
             .printer
-            .print_value(&serde_json::json!({"started": false}), name, || {
+            .print_report(&serde_json::json!({"started": false}), name, || {
                 describe_success(None)
             });
     };
     if flow.dry_run {
-        return ctx.printer.print_value(&plan_to_json(&accepted), name, || {
-            operation::describe(&ctx.printer, view) + &indent_note(&accepted.note)
-        });
+        return ctx
+            .printer
+            .print_report(&plan_to_json(&accepted), name, || {
+                operation::describe(&ctx.printer, view) + &indent_note(&accepted.note)
+            });
     }
     if flow.detach {
         return ctx
             .printer
-            .print_value(&view, &view.id, || format!("{}\n", view.id));
+            .print_report(&view, &view.id, || format!("{}\n", view.id));
     }
 
     let view = progress::follow(
@@ -168,7 +170,7 @@ pub async fn finish(
     if progress::has_stopped(&view) {
         return ctx
             .printer
-            .print_value(&view, name, || describe_stopped_removal(&view));
+            .print_report(&view, name, || describe_stopped_removal(&view));
     }
     // After a failure, people get only the explanation. Scripts get the operation as well.
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
@@ -176,7 +178,7 @@ pub async fn finish(
     }
     warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
     ctx.printer
-        .print_value(&view, name, || describe_success(Some(&view)))?;
+        .print_report(&view, name, || describe_success(Some(&view)))?;
     verdict::ensure_succeeded(&ctx.client, &view)
 }
 
@@ -218,11 +220,11 @@ pub async fn follow_rollback(
     if is_restored && has_all_configs_again {
         return ctx
             .printer
-            .print_value(&view, name, || describe_success(&view));
+            .print_report(&view, name, || describe_success(&view));
     }
     // Scripts get the operation before the error. The text for people stays empty.
     if !ctx.printer.is_table() {
-        ctx.printer.print_value(&view, name, String::new)?;
+        ctx.printer.print_report(&view, name, String::new)?;
     }
     verdict::ensure_succeeded(&ctx.client, &view)
 }

@@ -6,7 +6,9 @@
 
 use std::io::{self, Write as _};
 
+use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
+use kctl_shared::plural;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{
     OperationAccepted, OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest,
@@ -15,13 +17,14 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};
-use super::summary::{self, describe_duration};
+use super::summary::{self, Success, describe_duration};
 use crate::cli::{FlowArgs, ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::confirmation;
 use crate::fail::Outcome;
+use crate::output::fold;
 use crate::progress::show_warnings;
 
 /// Removes the plugins up to and including `step`.
@@ -92,9 +95,14 @@ pub async fn remove_batch(
         .map(|removal| removal.plugin.clone())
         .collect();
     let accepted = ctx.client.unary(PluginApi::remove_batch, request).await?;
-    batch::finish(ctx, accepted, flow, &names, |name, view, note| {
-        describe_removal(name, target, view, note)
-    })
+    batch::finish(
+        ctx,
+        accepted,
+        flow,
+        &names,
+        |name, view, note| describe_removal(name, target, view, note),
+        |removals| describe_removals(target, removals),
+    )
     .await
 }
 
@@ -139,13 +147,27 @@ fn describe_removal(
         )
     } else {
         format!(
-            "✔ removed {name}{}.{}   undo: {}\n",
+            "✔ removed {name}{}.   undo: {}\n",
             duration.replace(',', " in"),
-            summary::describe_traffic_check(view),
             target.add_to(SuggestedCommand::new("plugin undo").arg(name))
         )
     };
-    result + &summary::describe_skipped_checks(view) + &summary::indent_note(note)
+    result + &summary::describe_details(&[(view, note)])
+}
+
+/// The result of many removals.
+fn describe_removals(target: &TargetArgs, removals: &[Success<'_>]) -> String {
+    let names: Vec<_> = removals
+        .iter()
+        .map(|(view, _)| view.plugins.join(" "))
+        .collect();
+    format!(
+        "✔ removed {}: {}.\n{}  undo, one plugin at a time: {}\n",
+        plural::count(names.len(), "plugin"),
+        join_names(&names),
+        summary::describe_details(removals),
+        target.add_to(SuggestedCommand::new("plugin undo").arg(&names[0]))
+    )
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.
@@ -159,7 +181,7 @@ fn print_dry_run(
     // The preview stands even if there is nothing to do.
     output["preview"] = serde_json::to_value(preview).unwrap_or_default();
     ctx.printer
-        .print_value(&output, &format!("plugin/{}", preview.plugin), || {
+        .print_report(&output, &format!("plugin/{}", preview.plugin), || {
             let steps = operation.map(|view| operation::describe(&ctx.printer, view));
             preview::describe_removal(preview) + &steps.unwrap_or_default()
         })
@@ -188,7 +210,11 @@ async fn confirm(
                     .await?
             }
         };
-        write!(io::stderr(), "{}", preview::describe_removal(&preview))?;
+        write!(
+            io::stderr(),
+            "{}",
+            fold(&preview::describe_removal(&preview))
+        )?;
         if step != RemoveStep::Purge {
             writeln!(
                 io::stderr(),

@@ -1,5 +1,7 @@
 //! Formats the result of an operation on a plugin: the last lines that a command prints.
 
+use crate::output::{group_by_key, merge_facts, prefix_lines};
+
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::join_names;
@@ -8,12 +10,15 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::OperationView;
 use kctl_shared::rehearsal_text;
 
-/// The sentence about what was checked on traffic, with a space before it.
+/// An operation that has succeeded, and the leader's note about it.
+pub type Success<'a> = (&'a OperationView, &'a str);
+
+/// The line about what was checked on traffic.
 pub fn describe_traffic_check(view: &OperationView) -> String {
     if view.checked.is_empty() {
         String::new()
     } else {
-        format!(" Traffic: {}.", view.checked)
+        format!("  Traffic: {}.\n", view.checked)
     }
 }
 
@@ -24,24 +29,81 @@ pub fn describe_install(plugin: &str, view: Option<&OperationView>, note: &str) 
     };
     let (loaded, all) = count_loaded_nodes(view);
     let mark = if view.partial { "▲" } else { "✔" };
-    let next = match note {
-        _ if view.partial => String::new(),
-        "" if view.kind == OperationKind::Upgrade => String::new(),
-        "" => " Safe to attach to routes.".into(),
-        note => format!(" {note}"),
-    };
-    let rehearsal = rehearsal_text::summarize(view)
-        .map(|summary| format!(" {summary}"))
-        .unwrap_or_default();
     format!(
-        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}).{next}{rehearsal}{}\n",
+        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}).\n",
         view.plugins.join(" "),
         view.version,
         plural::count(all, "node"),
         view.id,
         describe_duration(view),
-        describe_traffic_check(view)
-    ) + &describe_skipped_checks(view)
+    ) + &describe_details(&[(view, note)])
+}
+
+/// The result of many installs.
+pub fn describe_installs(installs: &[Success<'_>]) -> String {
+    let reaches = installs.iter().map(|(view, _)| {
+        (
+            count_loaded_nodes(view),
+            format!("{} {}", view.plugins.join(" "), view.version),
+        )
+    });
+    let lines = group_by_key(reaches)
+        .into_iter()
+        .map(|((loaded, all), releases)| {
+            format!(
+                "{} {} loaded on {loaded}/{}: {}.",
+                plural::count(releases.len(), "plugin"),
+                plural::verb(releases.len(), "are"),
+                plural::count(all, "node"),
+                join_names(&releases)
+            )
+        });
+    prefix_lines("✔ ", lines) + &describe_details(installs)
+}
+
+/// The lines below a result: what to do next, and what kctl did and did not check.
+pub fn describe_details(results: &[Success<'_>]) -> String {
+    let mut facts = Vec::new();
+    let mut clauses = Vec::new();
+    for (view, note) in results {
+        let plugin = view.plugins.join(" ");
+        let own_facts = advise(view, note)
+            .into_iter()
+            .chain(rehearsal_text::summarize(view))
+            .chain(list_skipped_checks(view));
+        facts.extend(own_facts.map(|fact| (fact, plugin.clone())));
+        clauses.extend(split_clauses(&view.checked).map(|clause| (clause, plugin.clone())));
+    }
+
+    // Plugins share most clauses about traffic, and differ in those about their routes.
+    let by_plugins = group_by_key(clauses)
+        .into_iter()
+        .map(|(clause, plugins)| (plugins, clause));
+    for (plugins, clauses) in group_by_key(by_plugins) {
+        let fact = format!("Traffic: {}.", clauses.join("; "));
+        facts.extend(plugins.into_iter().map(|plugin| (fact.clone(), plugin)));
+    }
+    prefix_lines("  ", merge_facts(facts, results.len()))
+}
+
+/// Splits a sentence at the semicolons outside of parentheses.
+fn split_clauses(sentence: &str) -> impl Iterator<Item = &str> {
+    let mut depth = 0;
+    let ends_clause = move |character: char| {
+        depth += i32::from(character == '(') - i32::from(character == ')');
+        character == ';' && depth == 0
+    };
+    sentence.split_terminator(ends_clause).map(str::trim_start)
+}
+
+fn advise(view: &OperationView, note: &str) -> Option<String> {
+    let is_removal = view.kind == OperationKind::Remove;
+    match note {
+        _ if view.partial && !is_removal => None,
+        "" if is_removal || view.kind == OperationKind::Upgrade => None,
+        "" => Some("Safe to attach to routes.".to_owned()),
+        note => Some(note.to_owned()),
+    }
 }
 
 /// Number of nodes that load the plugin, and of all nodes. A retried wave counts once.
@@ -95,29 +157,31 @@ pub fn describe_stopped_removal(view: &OperationView) -> String {
         .map(|p| p.stop_after.as_str())
         .unwrap_or_default();
     format!(
-        "⏸ {step} is done and {} stays as it is (operation {1}).   \
+        "⏸ {step} is done and {} stays as it is (operation {1}).\n  \
          continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
         view.plugins.join(" "),
         view.id
-    ) + &describe_skipped_checks(view)
+    ) + &describe_traffic_check(view)
+        + &prefix_lines("  ", list_skipped_checks(view))
 }
 
 /// Lines about what the operation did not check.
-pub fn describe_skipped_checks(view: &OperationView) -> String {
-    let mut lines = String::new();
+fn list_skipped_checks(view: &OperationView) -> Vec<String> {
+    let mut lines = Vec::new();
     if view
         .policy
         .as_ref()
         .is_some_and(|policy| policy.configs_gone)
     {
-        lines += &indent_note(
+        lines.push(
             "kctl did not check the control plane for configurations of the plugin: \
-             it relied on --configs-gone.",
+             it relied on --configs-gone."
+                .to_owned(),
         );
     }
     if !view.absent.is_empty() {
         let nodes = join_names(&view.absent);
-        lines += &indent_note(&format!(
+        lines.push(format!(
             "Not checked: {nodes} (gone, or still starting). A node that reports again catches up."
         ));
     }

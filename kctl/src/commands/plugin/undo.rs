@@ -6,7 +6,7 @@ use kctl_shared::proto::v1::{OperationView, UndoRequest};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
-use super::summary::{describe_duration, describe_traffic_check};
+use super::summary::{describe_duration, describe_traffic_check, indent_note};
 use crate::cli::UndoArgs;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
@@ -82,16 +82,11 @@ fn describe_undo(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
         Some(step) => format!("; {}", step.summary),
         None => String::new(),
     };
-    let note = if note.is_empty() {
-        String::new()
-    } else {
-        format!(" {note}")
-    };
     format!(
-        "{mark} {plugin} is {} again (operation {}{}){restored_configs}.{note}{}\n",
+        "{mark} {plugin} is {} again (operation {}{}){restored_configs}.\n",
         view.version,
         view.id,
         describe_duration(view),
-        describe_traffic_check(view)
-    )
+    ) + &indent_note(note)
+        + &describe_traffic_check(view)
 }

@@ -4,19 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::{self, UnmanagedPlugin, join_names};
+use kctl_shared::attention::{self, MAX_NAMED, UnmanagedPlugin, join_names};
 use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
+use kctl_shared::reach::Reach;
 use kctl_shared::suggestion::find_commands;
 use kctl_shared::word::{Tone, mark};
 
+use crate::cli::Format;
 use crate::commands::cluster::status::member_table;
 use crate::commands::node::list::node_table;
 use crate::commands::operation;
 use crate::commands::plugin::list::plugin_table;
-use crate::output::{Printer, count_states, prefix_lines, sort_naturally};
+use crate::output::{Printer, count_states, group_by_key, prefix_lines, sort_naturally};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let mut out = describe_problems(&view.attention, printer.limit());
@@ -26,11 +28,9 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     }
     out.push_str(&describe_nodes(printer, view));
     if !view.plugins.is_empty() {
-        let wide = false;
         out.push('\n');
-        out.push_str(&printer.render_table(&plugin_table(&view.plugins, &view.nodes, wide)));
+        out.push_str(&describe_plugins(printer, view));
     }
-
     out.push_str(&describe_fallbacks(&view.nodes));
     let unmanaged = attention::unmanaged_lua_plugins(view);
     if !unmanaged.is_empty() {
@@ -48,10 +48,69 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
         }));
     }
 
+    out + &describe_operations(printer, view)
+}
+
+/// Lists a few plugins. Many get counts, and rows only if they change or do not run everywhere.
+fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
+    let wide = false;
+    let limit = printer.limit();
+    if view.plugins.len() <= limit {
+        return printer.render_table(&plugin_table(&view.plugins, &view.nodes, wide));
+    }
+
+    let all = Reach::all(&view.plugins, &view.nodes);
+    let stages = count_states(all.iter().map(Reach::stage));
+    let mut out = format!("{}: {stages}\n", plural::count(all.len(), "plugin"));
+    let exceptions: Vec<_> = all
+        .iter()
+        .filter(|reach| !reach.is_running_everywhere() || !reach.plugin.operation.is_empty())
+        .map(|reach| reach.plugin.clone())
+        .collect();
+    if let Some(first) = exceptions.chunks(limit).next() {
+        out.push_str(&printer.render_table(&plugin_table(first, &view.nodes, wide)));
+    }
+    out + &count_hidden_exceptions(exceptions.len(), limit) + "all plugins: kctl plugin list\n"
+}
+
+fn count_hidden_exceptions(total: usize, limit: usize) -> String {
+    match total.saturating_sub(limit) {
+        0 => String::new(),
+        more => format!("and {}; ", plural::count(more, "more exception")),
+    }
+}
+
+/// Shows the running operations, but only examples of those that wait alike in one batch.
+fn describe_operations(printer: &Printer, view: &StatusView) -> String {
     let mut operations: Vec<_> = view.operations.iter().collect();
     operations.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
-    for running in operations {
-        out.push_str(&format!("\n{}", operation::describe(printer, running)));
+    let groups = group_by_key(operations.into_iter().map(|running| {
+        let stands_alone = running.batch.is_empty() || printer.format == Format::Wide;
+        let id = if stands_alone {
+            &running.id
+        } else {
+            &running.batch
+        };
+        let reasons: BTreeSet<_> = running.waiting_on.iter().map(|wait| &wait.reason).collect();
+        ((id, &running.phase, reasons), running)
+    }));
+
+    let mut out = String::new();
+    for (_, alike) in groups {
+        for running in alike.iter().take(MAX_NAMED) {
+            out.push_str(&format!("\n{}", operation::describe(printer, running)));
+        }
+        let others: Vec<_> = alike
+            .iter()
+            .skip(MAX_NAMED)
+            .flat_map(|running| &running.plugins)
+            .collect();
+        if !others.is_empty() {
+            out.push_str(&format!(
+                "\nlikewise {}: kctl status -o wide\n",
+                join_names(&others)
+            ));
+        }
     }
     out
 }
@@ -142,13 +201,7 @@ fn describe_nodes(printer: &Printer, view: &StatusView) -> String {
     if !exceptions.is_empty() {
         out.push_str(&printer.render_table(&node_table(exceptions.iter().copied().take(limit))));
     }
-    if exceptions.len() > limit {
-        out.push_str(&format!(
-            "and {}; ",
-            plural::count(exceptions.len() - limit, "more exception")
-        ));
-    }
-    out + "all nodes: kctl node list\n"
+    out + &count_hidden_exceptions(exceptions.len(), limit) + "all nodes: kctl node list\n"
 }
 
 /// Orders nodes by their most urgent problem. Errors and warnings hold the number of nodes that
@@ -260,7 +313,6 @@ mod tests {
     };
 
     use super::*;
-    use crate::cli::Format;
 
     /// Nodes in the order in which members send them.
     fn fleet(count: usize) -> StatusView {
@@ -401,7 +453,7 @@ mod tests {
             "KONG_DOWN",
             "kctl node unhold NODE…",
             "○ 10000 pending",
-            "9988 more NODE_HELD",
+            "9997 more NODE_HELD",
         ] {
             assert!(summary.contains(part), "{part} is not in {summary}");
         }

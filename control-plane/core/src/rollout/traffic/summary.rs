@@ -39,7 +39,7 @@ pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
 
 /// Stands between a step's own summary and the sentence. Below feature level 5, members find the
 /// sentence by it, so it must not change.
-pub(crate) const SEPARATOR: &str = "; traffic: ";
+pub const SEPARATOR: &str = "; traffic: ";
 
 /// The sentence of the operation's latest wave; empty before the first one.
 pub fn latest(operation: &Operation) -> &str {

@@ -2,29 +2,63 @@
 
 use kctl_kong_config::compare::Action;
 use kctl_kong_config::deck::FilePosition;
-use kctl_shared::attention::join_names;
+use kctl_shared::attention::{MAX_NAMED, join_names};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::ConfigChange;
 
 use super::{DiffOutput, ProblemOutput};
 use crate::commands::config::plan::releases::{DroppedValue, Install, Removal};
-use crate::output::{adapt_suggestions, format_location};
+use crate::output::{adapt_suggestions, fold, format_location, group_by_key, is_many};
 
 impl DiffOutput {
     pub fn render(&self) -> String {
-        let mut lines = self.list_details();
+        let details = self.list_details();
         if !self.problems.is_empty() {
-            return join_lines(&lines) + self.outcome;
+            return fold(&join_lines(&details)) + self.outcome;
         }
+        self.render_with_summary(details)
+    }
+
+    /// Renders a plan that needs no confirmation. It has only examples of the usual changes, but
+    /// every removal, dropped value and changed priority.
+    pub fn render_briefly(&self) -> String {
+        let (usual, notable): (Vec<_>, Vec<_>) = self.installs.iter().partition(|install| {
+            install.dropped.is_empty() && install.priority.is_none() && !install.values_first
+        });
+        let mut lines: Vec<_> = notable.into_iter().flat_map(describe_install).collect();
+        lines.extend(list_examples(&usual, describe_install, "to install"));
+        for (action, changes) in
+            group_by_key(self.changes.iter().map(|change| (&change.action, change)))
+        {
+            lines.extend(list_examples(
+                &changes,
+                describe_change,
+                &format!("to {action}"),
+            ));
+        }
+        lines.extend(self.removals.iter().map(describe_removal));
+        self.render_with_summary(lines)
+    }
+
+    fn render_with_summary(&self, mut lines: Vec<String>) -> String {
         lines.push(self.summarize());
         lines.extend(self.list_notes());
-        join_lines(&lines)
+        fold(&join_lines(&lines))
     }
 
     /// The problems, or else the changes in the order in which they are made.
     pub(super) fn list_details(&self) -> Vec<String> {
         if !self.problems.is_empty() {
-            return self.problems.iter().flat_map(describe_problem).collect();
+            return group_by_key(
+                self.problems
+                    .iter()
+                    .map(|problem| (&problem.message, problem)),
+            )
+            .iter()
+            .flat_map(|(_, alike)| {
+                list_examples(alike, describe_problem, "like it; -o json lists them")
+            })
+            .collect();
         }
         let mut lines: Vec<String> = self.installs.iter().flat_map(describe_install).collect();
         lines.extend(
@@ -122,6 +156,24 @@ pub(super) fn join_lines(lines: &[String]) -> String {
         .iter()
         .map(|line| line.replace(char::is_control, "\u{fffd}") + "\n")
         .collect()
+}
+
+/// Describes the first items, and counts the others in a line that ends with `rest`.
+fn list_examples<T, Lines: IntoIterator<Item = String>>(
+    items: &[&T],
+    describe: fn(&T) -> Lines,
+    rest: &str,
+) -> Vec<String> {
+    let mut lines: Vec<_> = items
+        .iter()
+        .copied()
+        .take(MAX_NAMED)
+        .flat_map(describe)
+        .collect();
+    if is_many(items.len()) {
+        lines.push(format!("  and {} more {rest}", items.len() - MAX_NAMED));
+    }
+    lines
 }
 
 fn describe_problem(problem: &ProblemOutput) -> [String; 2] {

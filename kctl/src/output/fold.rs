@@ -1,0 +1,163 @@
+//! Breaks long lines for people, and loses no character. This is the last resort for text whose
+//! length kctl does not control, such as Kong's errors.
+//!
+//! A sentence continues after `↪`, so quoted text never looks like a line of kctl's own. A command
+//! stays on one line if it fits, and otherwise continues after a backslash, as in a shell. So does
+//! a variable such as `KONG_PLUGINS=a,b`, which people copy too.
+
+use std::ops::Range;
+
+use kctl_shared::suggestion::find_commands;
+
+/// The most characters in a line.
+pub const MAX_WIDTH: usize = 200;
+/// A break comes before a space, so the next line has one after its indent, unless a word was cut.
+const SENTENCE_INDENT: &str = "    ↪";
+const COMMAND_INDENT: &str = "     ";
+const BACKSLASH: &str = " \\";
+
+/// In what a line ends, and at which offset in bytes.
+enum Break {
+    Sentence(usize),
+    Command(usize),
+    Variable(usize),
+}
+
+pub fn fold(text: &str) -> String {
+    fold_to(text, MAX_WIDTH)
+}
+
+pub fn fold_to(text: &str, width: usize) -> String {
+    let lines: Vec<_> = text
+        .split('\n')
+        .map(|line| fold_line(line, width))
+        .collect();
+    lines.join("\n")
+}
+
+fn fold_line(line: &str, width: usize) -> String {
+    if line.chars().count() <= width {
+        return line.to_owned();
+    }
+
+    let commands: Vec<_> = find_commands(line).map(|command| command.range).collect();
+    let mut folded = String::new();
+    let mut start = 0;
+    let mut room = width;
+    while let Some((length, _)) = line[start..].char_indices().nth(room) {
+        let (end, suffix, indent) = match find_break(line, start..start + length, &commands) {
+            Some(Break::Sentence(at)) => (at, "", SENTENCE_INDENT),
+            Some(Break::Command(at)) => (at, BACKSLASH, COMMAND_INDENT),
+            // A space would end the value.
+            Some(Break::Variable(at)) => (at, "\\", ""),
+            None => break,
+        };
+        folded.extend([&line[start..end], suffix, "\n", indent]);
+        start = end;
+        room = width - indent.chars().count();
+    }
+    folded + &line[start..]
+}
+
+/// Chooses the end of a line that has room for `fitting`. Only an argument of a command may exceed
+/// that, because it would not work in two pieces.
+fn find_break(line: &str, fitting: Range<usize>, commands: &[Range<usize>]) -> Option<Break> {
+    let command_at = |at: usize| commands.iter().find(|command| command.contains(&at));
+    let word_ends = (fitting.start + 1..line.len())
+        .filter(|&at| line.as_bytes()[at] == b' ' && line.as_bytes()[at - 1] != b' ');
+
+    let in_sentence = word_ends
+        .clone()
+        .take_while(|&at| at <= fitting.end)
+        .filter(|&at| command_at(at).is_none());
+    // A break between clauses keeps a phrase together for those who search a log.
+    let best = in_sentence.max_by_key(|&at| {
+        let is_late = at - fitting.start > fitting.len() / 3;
+        let ends_clause = line[..at].ends_with([';', '.']) || line[at..].starts_with("  ");
+        (
+            is_late && ends_clause,
+            is_late && line[..at].ends_with([':', ',']),
+            at,
+        )
+    });
+    if let Some(at) = best {
+        return Some(Break::Sentence(at));
+    }
+    let Some(command) = command_at(fitting.end) else {
+        return Some(cut_word(line, fitting));
+    };
+
+    let mut outside_quotes = word_ends.filter(|&at| {
+        at >= command.end || !line.get(command.start..at).is_some_and(has_open_quote)
+    });
+    let at = outside_quotes
+        .clone()
+        .take_while(|at| at + BACKSLASH.len() <= fitting.end)
+        .last()
+        .or_else(|| outside_quotes.next())?;
+    Some(if at < command.end {
+        Break::Command(at)
+    } else {
+        Break::Sentence(at)
+    })
+}
+
+/// Breaks a word that is longer than a line.
+fn cut_word(line: &str, fitting: Range<usize>) -> Break {
+    let word = line[..fitting.end].rsplit(' ').next().unwrap_or_default();
+    // The last character must leave room for the backslash.
+    let comma = line[fitting.clone()].trim_end_matches(',').rfind(',');
+    match comma {
+        Some(at) if word.starts_with("KONG_") => Break::Variable(fitting.start + at + 1),
+        _ => Break::Sentence(fitting.end),
+    }
+}
+
+fn has_open_quote(command: &str) -> bool {
+    command.matches('\'').count() % 2 == 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn longest_line(text: &str) -> usize {
+        text.lines().map(|line| line.chars().count()).max().unwrap()
+    }
+
+    #[test]
+    fn any_sentence_fits_and_loses_nothing() {
+        for part in ["é", " ", "word ", "a clause;   ", "try: kctl node list; "] {
+            let text = part.repeat(500);
+            let folded = fold(&text);
+            assert!(longest_line(&folded) <= MAX_WIDTH, "{folded}");
+            assert_eq!(folded.replace("\n    ↪", ""), text);
+        }
+    }
+
+    #[test]
+    fn a_command_that_fits_stays_on_one_line() {
+        let command = "kctl plugin undo gate --all-nodes";
+        for length in 150..420 {
+            let folded = fold(&format!("{} {command}", "x".repeat(length)));
+            assert!(folded.ends_with(command), "{folded}");
+        }
+    }
+
+    #[test]
+    fn a_long_command_continues_as_in_a_shell() {
+        let command = format!("kctl node hold{}", " kong-1 -m 'a b c'".repeat(50));
+        let folded = fold(&command);
+        assert!(longest_line(&folded) <= MAX_WIDTH, "{folded}");
+        assert_eq!(folded.replace(" \\\n     ", ""), command);
+        assert!(!folded.lines().any(has_open_quote), "{folded}");
+    }
+
+    #[test]
+    fn a_long_variable_continues_as_in_a_shell() {
+        let variable = format!("KONG_PLUGINS=bundled{}", ",gate".repeat(200));
+        let folded = fold(&variable);
+        assert!(longest_line(&folded) <= MAX_WIDTH, "{folded}");
+        assert_eq!(folded.replace("\\\n", ""), variable);
+    }
+}

@@ -1,0 +1,148 @@
+//! Turns the progress of many operations into lines that they share. A step gets its line once all
+//! operations have ended it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kctl_control_plane::rollout::traffic::summary::SEPARATOR;
+use kctl_shared::codes::Code;
+use kctl_shared::operation_log::step_title;
+use kctl_shared::proto::v1::{OperationView, StepView};
+use kctl_shared::rehearsal_text;
+
+use super::lines::describe_result;
+use super::{WaitThrottle, describe_wait, is_done, is_ordinary};
+use crate::output::{group_by_key, is_many, merge_facts};
+
+pub(super) struct BatchLines {
+    total: usize,
+    by_plugin: BTreeMap<String, Followed>,
+    /// For each obstacle, the first plugins that have met it.
+    blocked: BTreeMap<String, BTreeSet<String>>,
+    /// How many steps were printed. A wait is printed anew after each.
+    stage: usize,
+    waits: WaitThrottle,
+}
+
+#[derive(Default)]
+struct Followed {
+    view: OperationView,
+    printed_steps: BTreeSet<usize>,
+    printed_findings: BTreeSet<String>,
+}
+
+impl BatchLines {
+    pub fn new(total: usize, timeout: Option<Duration>) -> Self {
+        Self {
+            total,
+            by_plugin: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            stage: 0,
+            waits: WaitThrottle::without_bars(timeout),
+        }
+    }
+
+    /// The lines that are due after this update of one operation.
+    pub fn take_new_lines(&mut self, view: &OperationView) -> Vec<String> {
+        let plugin = view.plugins.join(" ");
+        self.by_plugin.entry(plugin.clone()).or_default().view = view.clone();
+        let mut lines = self.take_ended_steps();
+        lines.extend(self.take_waits(&plugin, view));
+        // Findings wait for the next line, so that equal ones can share theirs.
+        if lines.is_empty() && !is_done(view) {
+            return lines;
+        }
+        [self.take_findings(), lines].concat()
+    }
+
+    fn take_findings(&mut self) -> Vec<String> {
+        let mut findings = Vec::new();
+        for (plugin, followed) in &mut self.by_plugin {
+            for finding in rehearsal_text::list_findings(&followed.view) {
+                if followed.printed_findings.insert(finding.clone()) {
+                    findings.push((finding, plugin.clone()));
+                }
+            }
+        }
+        merge_facts(findings, self.total)
+            .iter()
+            .map(|finding| format!("{:14} {finding}", "rehearsal"))
+            .collect()
+    }
+
+    fn take_ended_steps(&mut self) -> Vec<String> {
+        if self.by_plugin.len() < self.total {
+            return Vec::new();
+        }
+        let open_titles: BTreeSet<_> = self
+            .by_plugin
+            .values()
+            .filter(|followed| !is_done(&followed.view))
+            .flat_map(|followed| &followed.view.steps)
+            .filter(|step| step.finished_at.is_none())
+            .map(step_title)
+            .collect();
+
+        let mut ended = Vec::new();
+        for (plugin, followed) in &mut self.by_plugin {
+            for (index, step) in followed.view.steps.iter().enumerate() {
+                let title = step_title(step);
+                if step.finished_at.is_some()
+                    && !open_titles.contains(&title)
+                    && followed.printed_steps.insert(index)
+                {
+                    ended.push((title, (describe_without_traffic(step), plugin.clone())));
+                }
+            }
+        }
+
+        let mut lines = Vec::new();
+        for (title, results) in group_by_key(ended) {
+            for result in merge_facts(results, self.total) {
+                lines.push(format!("{title:14} {result}"));
+            }
+            self.stage += 1;
+            self.waits.note_progress();
+        }
+        lines
+    }
+
+    /// The first few plugins that meet an obstacle get a line each, because its cure may differ.
+    fn take_waits(&mut self, plugin: &str, view: &OperationView) -> Vec<String> {
+        let stage = self.stage.to_string();
+        let mut lines = Vec::new();
+        for (reason, waits) in group_by_key(view.waiting_on.iter().map(|wait| (&wait.reason, wait)))
+        {
+            let code = Code::parse(reason);
+            let line = format!("{plugin}  {}", describe_wait(waits[0], waits.len() - 1));
+            if is_ordinary(&code) {
+                // The operation that is behind has the real reason.
+                if code != Code::BATCH_BEHIND && self.waits.should_print(&stage, &code, "") {
+                    lines.push(line);
+                }
+                continue;
+            }
+
+            let named = self.blocked.entry(reason.clone()).or_default();
+            if !is_many(named.len() + 1) {
+                named.insert(plugin.to_owned());
+            }
+            if named.contains(plugin) {
+                if self.waits.should_print_update(&stage, waits[0]) {
+                    lines.push(line);
+                }
+            } else if self.waits.should_print(&stage, &code, "other plugins") {
+                lines.push(format!(
+                    "more plugins wait on {reason}: kctl status -o wide"
+                ));
+            }
+        }
+        lines
+    }
+}
+
+fn describe_without_traffic(step: &StepView) -> String {
+    let result = describe_result(step);
+    let traffic = format!("{SEPARATOR}{}", step.checked);
+    result.strip_suffix(&traffic).unwrap_or(&result).to_owned()
+}

@@ -59,7 +59,7 @@ pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item 
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     for warning in warnings
         .into_iter()
-        .filter(|warning| shown.insert((*warning).clone()))
+        .filter(|warning| shown.insert(adapt_suggestions(warning)))
     {
         if matches!(style, ProgressStyle::Json) {
             eprintln!(
@@ -149,6 +149,9 @@ async fn watch_all<'a>(
     let deadline = tokio::time::sleep(timeout.unwrap_or(Duration::MAX));
 
     let watch_commands = || {
+        if is_many(operations.len()) {
+            return "kctl operation list".to_owned();
+        }
         let commands = operations
             .iter()
             .map(|(_, id)| format!("kctl operation status {id} -w"));

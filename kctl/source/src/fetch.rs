@@ -31,7 +31,7 @@ use crate::origins::Origins;
 use crate::rocks::{
     self, Catalog, LockFile, Offer, PUBLIC_SERVER, PublishedRock, Rock, Server, Servers, WantedBy,
 };
-use crate::{Host, Options, PluginChoice, Reference, Request, Source, download};
+use crate::{Host, Options, PluginChoice, Reference, Request, Source, bundled, download};
 
 /// The sources on disk. Dropping this deletes the downloads.
 #[derive(Debug)]
@@ -116,6 +116,7 @@ impl FetchedSources {
         }
 
         if has_several_sources {
+            fetched.join_go_builds();
             fetched.begin_with_plugin().await?;
         }
         Ok(fetched)
@@ -126,7 +127,8 @@ impl FetchedSources {
         mut origins: Origins,
         host: &'static dyn Host,
     ) -> Result<Self, Fault> {
-        let catalog = Catalog::new(Servers::open(&options.servers, host)?);
+        let mut catalog = Catalog::new(Servers::open(&options.servers, host)?);
+        catalog.allows_native = options.load.allow_native;
         // The target is the installed plugin that the command replaces. Its server is preferred.
         origins.set_target(&options.choice);
         let mut new_lock = Lock::default();
@@ -157,7 +159,10 @@ impl FetchedSources {
         match reference {
             Reference::Path(path) => self.add_file(path, None).await?,
             Reference::Url(url) => self.add_url(&url).await?,
-            Reference::Rock(wanted) => self.add_rock(wanted, role).await?,
+            Reference::Rock(wanted) => self
+                .add_rock(wanted.clone(), role)
+                .await
+                .map_err(|error| bundled::explain_missing_rock(&wanted, error))?,
         }
         if let Some(added_source) = self.sources.last_mut() {
             added_source.choices.extend(chosen_plugins);
@@ -445,6 +450,17 @@ impl FetchedSources {
         // Take an installed rock from the server that it came from, unless a lock names a server.
         if self.catalog.lock.is_none() {
             self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
+        }
+
+        let is_known = self.catalog.lock.is_some()
+            || self
+                .origins
+                .installed
+                .iter()
+                .flat_map(|plugin| &plugin.origin)
+                .any(|origin| origin.rock == wanted.name);
+        if role == RockRole::Plugin && !is_known && !self.catalog.servers.is_chosen_by_user() {
+            bundled::ensure_rock_is_meant(&wanted)?;
         }
 
         if role == RockRole::PluginOrLibrary && !self.download_and_detect_plugin(&wanted).await? {

@@ -13,6 +13,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod build;
+mod bundled;
 mod dependencies;
 mod download;
 mod fetch;

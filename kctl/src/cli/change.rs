@@ -111,7 +111,8 @@ pub struct RolloutArgs {
     pub pause_after: Vec<String>,
     /// What to do when too many nodes fail.
     ///
-    /// Default: rollback. When a node fails in a removal, it keeps trying, or pauses.
+    /// Default: rollback; continue for an undo of a harmful release.
+    /// When a node fails in a removal, it keeps trying, or pauses.
     #[arg(long, value_enum, value_name = "ACTION")]
     pub on_failure: Option<OnFailureArg>,
     /// Nodes that test the new plugin list in a temporary Kong before they change the running one.

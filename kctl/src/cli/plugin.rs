@@ -110,7 +110,7 @@ pub enum PluginCommand {
     List,
     /// List the revisions of a plugin, including removed plugins.
     History(GroupPluginArgs),
-    /// Restore an earlier revision of one plugin or several.
+    /// Restore an earlier revision of a plugin.
     ///
     /// After a removal, kctl also restores the plugin's configurations with their old ids.
     Undo(Box<UndoArgs>),
@@ -204,17 +204,23 @@ pub struct SourceArgs {
     /// Record this version instead of the plugin's own.
     #[arg(long = "as-version", value_name = "VERSION")]
     pub as_version: Option<String>,
-    /// Make a second instance of the plugin under this name.
+    /// Make a second instance of the plugin, or a patched bundled plugin, under this name.
     ///
     /// Module names and the name of the schema follow. Not for plugins with tables or API routes of
     /// their own.
     #[arg(long = "as", value_name = "NAME")]
     pub instance: Option<String>,
-    /// Replace the handler's PRIORITY; higher runs earlier.
+    /// Replace the plugin's priority; higher runs earlier.
     ///
-    /// An upgrade with --as keeps the priority that the installed instance was given.
+    /// An upgrade with --as, or of a plugin in Go, keeps the priority that was given.
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub priority: Option<i32>,
+    /// Arguments for the server of a plugin in Go, such as '-mode enforce'.
+    ///
+    /// They become part of the release, so they must hold no secret. An upgrade keeps them; ''
+    /// removes them.
+    #[arg(long, value_name = "WORDS", allow_hyphen_values = true, value_parser = split_words)]
+    pub server_args: Option<Words>,
     /// More rocks, archives, directories or names: Lua modules that the plugin needs, or more
     /// plugins.
     ///
@@ -228,7 +234,7 @@ pub struct SourceArgs {
     /// Ignore the rockspec and take the files by their location.
     #[arg(long)]
     pub ignore_rockspec: bool,
-    /// Allow shared libraries (.so files).
+    /// Allow compiled libraries (.so files) and binary rocks.
     #[arg(long)]
     pub allow_native: bool,
     /// Run the rockspec's build commands on this machine.
@@ -418,4 +424,14 @@ pub struct EnableArgs {
 /// `nginx_http_lua_shared_dict=my_cache 10m`.
 fn parse_nginx_setting(text: &str) -> Result<NginxSetting, String> {
     NginxSetting::parse(text).map_err(|e| e.to_string())
+}
+
+/// One value of an option, split as a shell would.
+#[derive(Clone, Debug)]
+pub struct Words(pub Vec<String>);
+
+fn split_words(text: &str) -> Result<Words, &'static str> {
+    shlex::split(text)
+        .map(Words)
+        .ok_or("a quotation mark is not closed")
 }

@@ -57,7 +57,7 @@ pub async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(
     for operation in &unfinished {
         eprintln!(
             "… finishing  {} {}, which an earlier command began",
-            operation.kind,
+            operation.verb(),
             operation.plugins.join(" ")
         );
     }

@@ -11,7 +11,9 @@
 //! cluster.
 
 pub mod check;
+pub mod go_server;
 mod instances;
+pub mod libraries;
 pub mod options;
 pub mod rehearse;
 mod resolve;
@@ -31,11 +33,12 @@ use kctl_source::Request;
 use super::batch;
 use super::change::{finish, group_name};
 use super::source::{Destination, NewLock};
-use super::summary::describe_install;
+use super::summary::{describe_install, describe_installs};
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
+use crate::output::{merge_facts, note};
 use crate::query::group_plugins;
 use check::{CheckedPlugin, check};
 pub use check::{ensure_no_clash, print_contents};
@@ -166,6 +169,7 @@ async fn upload_as(
     plugins: &[CheckedPlugin],
     provisional: bool,
 ) -> Result<(), Fault> {
+    let mut uploads = Vec::new();
     for CheckedPlugin { package, signature } in plugins {
         let artifact = Bytes::from(package.to_artifact());
         let response = ctx.client.call(|channel| {
@@ -183,10 +187,11 @@ async fn upload_as(
                     .into_inner())
             }
         });
-        eprintln!(
-            "✔ uploaded   {}",
-            plural::count(response.await?.copies, "copy")
-        );
+        let copies = plural::count(response.await?.copies, "copy");
+        uploads.push((copies, package.plugin.to_string()));
+    }
+    for copies in merge_facts(uploads, plugins.len()) {
+        note!("✔ uploaded   {copies}");
     }
     Ok(())
 }
@@ -272,7 +277,15 @@ pub async fn follow(
         .collect();
     match accepted {
         Accepted::Batch(accepted) => {
-            batch::finish(ctx, accepted, flow, &names, describe_install).await
+            batch::finish(
+                ctx,
+                accepted,
+                flow,
+                &names,
+                describe_install,
+                describe_installs,
+            )
+            .await
         }
         Accepted::One(accepted) => {
             let name = &names[0];

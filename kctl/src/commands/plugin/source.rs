@@ -20,7 +20,7 @@ use kctl_source::{
 use crate::cli::{LintPolicyArgs, RocksArgs, SourceArgs};
 use crate::fail::Outcome;
 use crate::lint::{self, KongTarget, LintReport, SandboxEvaluator};
-use crate::output::format_location;
+use crate::output::{format_location, plain_note};
 use crate::{context, instance};
 pub use destination::Destination;
 pub use lock::NewLock;
@@ -76,6 +76,7 @@ impl SourceArgs {
                 allow_native: self.allow_native,
                 ignore_rockspec: self.ignore_rockspec,
                 allow_shadow: self.allow_shadow,
+                server_args: self.server_args.clone().map(|words| words.0),
                 ..LoadOptions::default()
             },
             allow_build: self.allow_build,
@@ -99,6 +100,7 @@ impl SourceArgs {
             (self.as_version.is_some(), "--as-version"),
             (self.instance.is_some(), "--as"),
             (self.priority.is_some(), "--priority"),
+            (self.server_args.is_some(), "--server-args"),
             (!self.nginx.is_empty(), "--nginx"),
         ];
         options
@@ -107,9 +109,13 @@ impl SourceArgs {
     }
 
     pub fn request(&self) -> Result<Request, Fault> {
+        self.request_with(self.options())
+    }
+
+    pub fn request_with(&self, options: Options) -> Result<Request, Fault> {
         let references =
             Reference::parse_all(self.words(), |word| Reference::parse(word, Path::new("")))?;
-        Ok(Request::new(self.options(), references))
+        Ok(Request::new(options, references))
     }
 }
 
@@ -169,6 +175,19 @@ pub fn lint_for_kongs(
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
 ) -> Outcome<Vec<LintReport>> {
+    let reports = lint_silently(loaded, args, kongs)?;
+    for report in &reports {
+        plain_note!("✔ lint       {}", report.summary());
+    }
+    Ok(reports)
+}
+
+/// Like [`lint_for_kongs`], but prints nothing.
+pub fn lint_silently(
+    loaded: &LoadedPackage,
+    args: &LintPolicyArgs,
+    kongs: &[KnownKong],
+) -> Outcome<Vec<LintReport>> {
     if args.no_lint {
         return Ok(Vec::new());
     }
@@ -178,7 +197,6 @@ pub fn lint_for_kongs(
         KongTarget::from(kong).ensure_not_bundled(&loaded.package.plugin)?;
         let report = lint::check_package(loaded, kong, &args.policy)?;
         let Some(error) = report.first_error() else {
-            eprintln!("✔ lint       {}", report.summary());
             reports.push(report);
             continue;
         };

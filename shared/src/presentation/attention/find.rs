@@ -174,7 +174,7 @@ fn find_operation_waits(operation: &OperationView, nodes: &[NodeView]) -> Vec<At
         } else {
             &wait.message
         };
-        let message = format!("{} of {plugins} waits: {why}", operation.kind);
+        let message = format!("{} of {plugins} waits: {why}", operation.verb());
         let remedy = remedy::for_wait(&Code::parse(&wait.reason), &operation.id);
         items.push(
             AttentionItem::new(Severity::Warning, Code::OPERATION_WAITING, message, remedy)

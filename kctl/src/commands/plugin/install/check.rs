@@ -3,21 +3,23 @@
 //!
 //! An *instance* is a copy of a plugin that is installed under another name.
 
-use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes};
+use kctl_package::go::ServerOptions;
+use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes, vault};
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::PluginView;
-use kctl_shared::spec::Architecture;
+use kctl_shared::proto::v1::{InstallRequest, NodeView, PluginView};
+use kctl_shared::spec::{Architecture, SERVER_FILE};
 
-use super::{InstallOptions, ResolvedPlugin, instances};
+use super::{InstallOptions, ResolvedPlugin, go_server, instances, libraries};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{sign, source};
 use crate::fail::{CliError, Outcome};
 use crate::instance::Changes;
 use crate::lint::KongTarget;
-use crate::output::prefix_lines;
+use crate::output::{fold, is_many, merge_facts, plain_note, prefix_lines};
 use crate::query::{group_kongs, group_nodes, group_plugins};
 
 /// A packed plugin that is not yet checked against its target group.
@@ -50,15 +52,29 @@ pub async fn prepare(
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome<Vec<Candidate>> {
+    let is_brief = is_many(plugins.len());
+    let mut plain_releases = Vec::new();
     let mut candidates = Vec::new();
     for ResolvedPlugin { source, loaded, .. } in plugins {
         let mut loaded =
             instances::prepare_instance_upgrade(ctx, &source, loaded, &options.request).await?;
-        print_contents("packed", &loaded.package);
-        let signature =
-            sign::find_signature(options.signature.as_deref(), &source, &loaded.package)?;
+        loaded.package =
+            libraries::drop_unwanted_loaders(ctx, loaded.package, &options.request).await?;
+        let own_options = ServerOptions::of(&loaded.package);
+        loaded.package = go_server::keep_options(ctx, loaded.package, &options.request).await?;
+        let package = &loaded.package;
+        if is_brief && describe_particulars(package).is_empty() {
+            plain_releases.push(format!("{} {}", package.plugin, package.version));
+        } else {
+            print_contents("packed", package);
+        }
+        let signature = sign::find_signature(options.signature.as_deref(), &source, package)
+            .map_err(|error| go_server::explain_signature_error(error, &own_options, package))?;
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         candidates.push(Candidate { loaded, signature });
+    }
+    if !plain_releases.is_empty() {
+        plain_note!("✔ packed     {}", join_names(&plain_releases));
     }
     Ok(candidates)
 }
@@ -76,14 +92,23 @@ pub async fn check_for_group(
         None if lint.no_lint => Vec::new(),
         None => find_kongs_to_lint_for(ctx, group).await?,
     };
+    let mut summaries = Vec::new();
     for Candidate { loaded, .. } in &candidates {
-        match source::lint_for_kongs(loaded, lint, &kongs) {
+        let reports = match source::lint_silently(loaded, lint, &kongs) {
             Err(CliError::Fault(mut fault)) if candidates.len() > 1 => {
                 fault.message = format!("{}: {}", loaded.package.plugin, fault.message);
                 return Err(fault.into());
             }
-            outcome => drop(outcome?),
-        }
+            outcome => outcome?,
+        };
+        summaries.extend(
+            reports
+                .iter()
+                .map(|report| (report.summary(), loaded.package.plugin.to_string())),
+        );
+    }
+    for summary in merge_facts(summaries, candidates.len()) {
+        plain_note!("✔ lint       {summary}");
     }
 
     let installed = group_plugins(ctx, group).await?;
@@ -95,6 +120,7 @@ pub async fn check_for_group(
         ensure_no_clash(&packages, &installed)?;
     }
     for package in packages {
+        libraries::ensure_libraries_fit(ctx, package, &options.request).await?;
         instances::warn_of_lost_priority(ctx, package, &installed).await;
         let name = package.plugin.as_str();
         let group_sets_nginx = installed
@@ -115,6 +141,18 @@ pub async fn check_for_group(
         .collect())
 }
 
+/// The nodes that the request installs on.
+pub(super) async fn target_nodes(
+    ctx: &CommandContext,
+    request: &InstallRequest,
+) -> Result<Vec<NodeView>, Fault> {
+    let mut nodes = group_nodes(ctx, group_name(&request.group)).await?;
+    if let Some(target) = request.target.as_ref().filter(|target| !target.all_nodes) {
+        nodes.retain(|node| target.nodes.contains(&node.id));
+    }
+    Ok(nodes)
+}
+
 /// Prints a summary of the package on standard error, after a `verb` such as "packed".
 pub fn print_contents(verb: &str, package: &Package) {
     let size: u64 = package
@@ -123,7 +161,7 @@ pub fn print_contents(verb: &str, package: &Package) {
         .chain(&package.extras)
         .map(|f| f.entry.size)
         .sum();
-    eprintln!(
+    plain_note!(
         "✔ {verb:10} {} {}   {}, {:.1} KiB   {}",
         package.plugin,
         package.version,
@@ -131,6 +169,12 @@ pub fn print_contents(verb: &str, package: &Package) {
         size as f64 / 1024.0,
         package.digest()
     );
+    eprint!("{}", fold(&describe_particulars(package)));
+}
+
+/// Lines about what a package has or lacks, besides a plugin's own Lua files.
+fn describe_particulars(package: &Package) -> String {
+    let mut text = String::new();
     let architectures = Vec::from_iter(
         package
             .architectures()
@@ -138,17 +182,39 @@ pub fn print_contents(verb: &str, package: &Package) {
             .map(Architecture::as_str),
     );
     if !architectures.is_empty() {
-        eprintln!("  in Go      for {}", architectures.join(", "));
+        text += &format!("  in Go      for {}\n", architectures.join(", "));
+        let server = ServerOptions::of(package);
+        text += &prefix_lines("  priority   ", server.priority);
+        if !server.args().is_empty() {
+            text += &format!("  arguments  {}\n", go_server::join_args(server.args()));
+        }
+        if !server.files.is_empty() {
+            text += &format!("  data       {}\n", join_names(&server.files));
+        }
     }
-    eprint!("{}", Changes::of(package));
-    eprint!(
-        "{}",
-        prefix_lines(
-            "  with       ",
-            package.extras.iter().map(|extra| &extra.entry.path)
-        )
+    text += &Changes::of(package).to_string();
+    text += &prefix_lines(
+        "  with       ",
+        package.extras.iter().map(|extra| &extra.entry.path),
     );
-    eprint!("{}", prefix_lines("  left out   ", &package.left_out));
+    text += &prefix_lines("  left out   ", &package.left_out);
+    if !package.runtime().is_lua() && !package.left_out.is_empty() {
+        text += &format!(
+            "  to pack data files, name their directory; `files` in its {SERVER_FILE} lists more\n"
+        );
+    }
+
+    let extras = package.extras.iter().map(|extra| &extra.entry.path);
+    for name in extras
+        .chain(&package.left_out)
+        .filter_map(|path| vault::name_in_path(path))
+    {
+        text += &format!(
+            "▲ {name} is a custom vault, which kctl does not enable; Kong needs its files, \
+             and `vaults = bundled,{name}` (KONG_VAULTS)\n"
+        );
+    }
+    text
 }
 
 /// Finds conflicts among the releases that the group will have, before the upload; the control

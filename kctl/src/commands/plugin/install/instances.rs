@@ -6,16 +6,19 @@
 //! [`Changes::of`] reads both from a package: the `original` plugin's name, and the `priority`. In
 //! a [`Source`], `choice.instance` is the value of `--as`.
 
+use kctl_package::go::ServerOptions;
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{InstallRequest, PluginView};
+use kctl_shared::spec::{Architecture, SERVER_FILE};
 use kctl_source::Source;
 
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{catalogue, release};
 use crate::instance::{self, Changes};
+use crate::output::plain_note;
 use crate::query::group_plugins;
 
 /// With `--as`: checks that an installed plugin of that name is an instance of the same plugin, and
@@ -65,12 +68,21 @@ pub(super) async fn prepare_instance_upgrade(
 }
 
 /// With `--as` and without `--priority`, gives the plugin the priority that the installed instance
-/// was given. Otherwise an upgrade would change the order of plugins.
+/// was given. Otherwise an upgrade would change the order of plugins. A plugin in Go keeps
+/// its given arguments too.
 pub fn keep_priority(
     source: &Source,
     loaded: LoadedPackage,
     installed: &Package,
 ) -> Result<LoadedPackage, Fault> {
+    if !loaded.package.runtime().is_lua() {
+        let mut options = ServerOptions::of(&loaded.package);
+        options.inherit(&ServerOptions::of(installed));
+        return Ok(LoadedPackage {
+            package: options.apply(loaded.package)?,
+            ..loaded
+        });
+    }
     if source.options.choice.instance.is_none() || Changes::of(&loaded.package).priority.is_some() {
         return Ok(loaded);
     }
@@ -80,14 +92,16 @@ pub fn keep_priority(
 
 /// Appends `+priority.N` to the version if the cluster has this version with the same sources, but
 /// another priority. A version names one digest, so the upload would be rejected otherwise.
+/// The same executables with other options or data get `+server.DIGEST`.
 pub(super) async fn avoid_version_conflict(
     ctx: &CommandContext,
     source: &Source,
     package: &mut Package,
 ) -> Result<(), Fault> {
-    let Some(priority) = Changes::of(package).priority else {
+    let priority = Changes::of(package).priority;
+    if priority.is_none() && package.file(SERVER_FILE).is_none() {
         return Ok(());
-    };
+    }
     // Keep a version that the user has chosen.
     if source.options.choice.as_version.is_some() {
         return Ok(());
@@ -100,22 +114,41 @@ pub(super) async fn avoid_version_conflict(
     };
 
     let other = release::download(&ctx.client, &other.digest, &other.version).await?;
-    let differs_only_in_priority = instance::with_priority(&other, priority)
-        .is_ok_and(|other| other.digest() == package.digest());
-    if differs_only_in_priority {
-        // SemVer allows only one `+`.
-        let separator = if other.version.contains('+') {
-            '.'
-        } else {
-            '+'
-        };
-        package.version = format!("{}{separator}priority.{priority}", other.version);
-        eprintln!(
-            "  version    {}, because {} has another priority",
-            package.version, other.version
-        );
-    }
+    let differs_only_in = |priority| {
+        instance::with_priority(&other, priority)
+            .is_ok_and(|other| other.digest() == package.digest())
+    };
+    let (suffix, difference) = match priority {
+        Some(priority) if differs_only_in(priority) => {
+            (format!("priority.{priority}"), "another priority")
+        }
+        None if have_same_executables(package, &other) => (
+            format!("server.{}", package.digest().short()),
+            "other options or data",
+        ),
+        _ => return Ok(()),
+    };
+
+    // SemVer allows only one `+`.
+    let separator = if other.version.contains('+') {
+        '.'
+    } else {
+        '+'
+    };
+    package.version = format!("{}{separator}{suffix}", other.version);
+    plain_note!(
+        "  version    {}, because {} has {difference}",
+        package.version,
+        other.version
+    );
     Ok(())
+}
+
+fn have_same_executables(one: &Package, other: &Package) -> bool {
+    let mut paths = Architecture::ALL
+        .iter()
+        .map(|architecture| architecture.executable(&one.plugin));
+    !one.runtime().is_lua() && paths.all(|path| one.file(&path) == other.file(&path))
 }
 
 /// Warns if the installed release got its priority from `--priority`, and the new one does not.
@@ -136,10 +169,11 @@ pub(super) async fn warn_of_lost_priority(
     // An old release that the members lost must not prevent its upgrade.
     let old = release::download(&ctx.client, &view.digest, &view.version).await;
     if let Some(priority) = old.ok().and_then(|old| Changes::of(&old).priority) {
-        eprintln!(
+        plain_note!(
             "▲ {} {} was installed with --priority {priority}; \
              this release has the PRIORITY of its handler",
-            view.name, view.version
+            view.name,
+            view.version
         );
     }
 }

@@ -8,7 +8,7 @@ use kctl_rocks::Requirement;
 use kctl_shared::plural;
 use kctl_source::{FetchedSources, Resolution, Rock, Servers};
 
-use crate::output::{build_table, render_table};
+use crate::output::{build_table, plain_note, render_table};
 
 /// Lines about the dependencies that are not packed.
 fn describe_provided_rocks(resolution: &Resolution) -> Vec<String> {
@@ -100,8 +100,8 @@ fn print_table(rocks: &[Rock]) {
     };
     let table = render_table(&build_table(&titles, rocks.iter().map(row)));
 
-    eprintln!("✔ resolved   {}", plural::count(rocks.len(), "rock"));
-    table.lines().for_each(|line| eprintln!("  {line}"));
+    plain_note!("✔ resolved   {}", plural::count(rocks.len(), "rock"));
+    table.lines().for_each(|line| plain_note!("  {line}"));
 }
 
 /// Prints where the sources came from, for rocks of which the server has only a rockspec.
@@ -114,29 +114,30 @@ fn print_sources(rocks: &[Rock]) {
             Some(commit) => format!("commit {commit}"),
             None => source.sha256.to_string(),
         };
-        eprintln!(
+        plain_note!(
             "  sources    {}: {}   {identity}",
-            rock.entry.name, source.url
+            rock.entry.name,
+            source.url
         );
     }
 }
 
 fn print_notes(fetched: &FetchedSources, resolution: &Resolution) {
     for (rock, files) in &resolution.left_out {
-        eprintln!(
+        plain_note!(
             "▲ left out   {} of {rock}: kctl packs only the Lua files of a library",
             files.join(", ")
         );
     }
     for line in describe_provided_rocks(resolution) {
-        eprintln!("{line}");
+        plain_note!("{line}");
     }
     for line in describe_unknown_owners(resolution, &fetched.rocks) {
-        eprintln!("{line}");
+        plain_note!("{line}");
     }
     for rock in &fetched.rocks {
         if let Some(line) = describe_other_server(rock, fetched.servers()) {
-            eprintln!("{line}");
+            plain_note!("{line}");
         }
     }
 }

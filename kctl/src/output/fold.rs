@@ -3,7 +3,7 @@
 //!
 //! A sentence continues after `↪`, so quoted text never looks like a line of kctl's own. A command
 //! stays on one line if it fits, and otherwise continues after a backslash, as in a shell. So does
-//! a variable such as `KONG_PLUGINS=a,b`, which people copy too.
+//! a variable such as `KONG_PLUGINS=a,b` or a line for kong.conf, which people copy too.
 
 use std::ops::Range;
 
@@ -69,7 +69,9 @@ fn find_break(line: &str, fitting: Range<usize>, commands: &[Range<usize>]) -> O
     let in_sentence = word_ends
         .clone()
         .take_while(|&at| at <= fitting.end)
-        .filter(|&at| command_at(at).is_none());
+        .filter(|&at| command_at(at).is_none())
+        // A line for kong.conf stays together.
+        .filter(|&at| !line[..at].ends_with(" =") && !line[at..].starts_with(" = "));
     // A break between clauses keeps a phrase together for those who search a log.
     let best = in_sentence.max_by_key(|&at| {
         let is_late = at - fitting.start > fitting.len() / 3;
@@ -104,11 +106,14 @@ fn find_break(line: &str, fitting: Range<usize>, commands: &[Range<usize>]) -> O
 
 /// Breaks a word that is longer than a line.
 fn cut_word(line: &str, fitting: Range<usize>) -> Break {
-    let word = line[..fitting.end].rsplit(' ').next().unwrap_or_default();
+    let head = &line[..fitting.end];
+    let (before, word) = head.rsplit_once(' ').unwrap_or(("", head));
     // The last character must leave room for the backslash.
     let comma = line[fitting.clone()].trim_end_matches(',').rfind(',');
     match comma {
-        Some(at) if word.starts_with("KONG_") => Break::Variable(fitting.start + at + 1),
+        Some(at) if word.starts_with("KONG_") || before.ends_with(" =") => {
+            Break::Variable(fitting.start + at + 1)
+        }
         _ => Break::Sentence(fitting.end),
     }
 }
@@ -159,5 +164,12 @@ mod tests {
         let folded = fold(&variable);
         assert!(longest_line(&folded) <= MAX_WIDTH, "{folded}");
         assert_eq!(folded.replace("\\\n", ""), variable);
+    }
+
+    #[test]
+    fn a_long_setting_continues_as_in_kong_conf() {
+        let setting = format!("plugins = bundled{}", ",gate".repeat(200));
+        let folded = fold(&format!("write this: {setting}"));
+        assert!(folded.replace("\\\n", "").ends_with(&setting), "{folded}");
     }
 }

@@ -10,7 +10,7 @@ use kctl_shared::operation_log::step_title;
 use kctl_shared::proto::v1::{OperationView, StepView};
 use kctl_shared::rehearsal_text;
 
-use super::lines::describe_result;
+use super::lines::{describe_result, take_traffic_table};
 use super::{WaitThrottle, describe_wait, is_done, is_ordinary};
 use crate::output::{group_by_key, is_many, merge_facts};
 
@@ -48,6 +48,11 @@ impl BatchLines {
         self.by_plugin.entry(plugin.clone()).or_default().view = view.clone();
         let mut lines = self.take_ended_steps();
         lines.extend(self.take_waits(&plugin, view));
+        lines.extend(take_traffic_table(
+            view,
+            &self.stage.to_string(),
+            &mut self.waits,
+        ));
         // Findings wait for the next line, so that equal ones can share theirs.
         if lines.is_empty() && !is_done(view) {
             return lines;
@@ -128,8 +133,13 @@ impl BatchLines {
                 named.insert(plugin.to_owned());
             }
             if named.contains(plugin) {
-                if self.waits.should_print_update(&stage, waits[0]) {
-                    lines.push(line);
+                let news = Vec::from_iter(
+                    waits
+                        .into_iter()
+                        .filter(|wait| self.waits.should_print_update(&stage, wait)),
+                );
+                if let Some((first, others)) = news.split_first() {
+                    lines.push(format!("{plugin}  {}", describe_wait(first, others.len())));
                 }
             } else if self.waits.should_print(&stage, &code, "other plugins") {
                 lines.push(format!(

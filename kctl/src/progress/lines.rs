@@ -57,23 +57,7 @@ impl Lines {
             lines.push(describe_wait(first, others.len()));
         }
 
-        // The user needs the traffic figures to decide whether a paused operation continues.
-        let has_traffic = view
-            .new_traffic
-            .as_ref()
-            .is_some_and(|traffic| traffic.requests > 0);
-        if view.phase == Phase::Paused
-            && has_traffic
-            && self
-                .waits
-                .should_print(&step_key, &Code::PAUSED, TRAFFIC_TABLE_KEY)
-        {
-            lines.extend(
-                render_traffic_table(view)
-                    .lines()
-                    .map(|line| format!("  {line}")),
-            );
-        }
+        lines.extend(take_traffic_table(view, &step_key, &mut self.waits));
         lines
     }
 }
@@ -90,6 +74,28 @@ pub(super) fn describe_result(step: &StepView) -> String {
         _ if step.nodes.is_empty() => "not completed".to_owned(),
         _ => format!("not completed: {nodes}"),
     }
+}
+
+/// The user needs the traffic figures to decide whether a paused operation continues.
+pub(super) fn take_traffic_table(
+    view: &OperationView,
+    step_key: &str,
+    waits: &mut WaitThrottle,
+) -> Vec<String> {
+    let has_traffic = view
+        .new_traffic
+        .as_ref()
+        .is_some_and(|traffic| traffic.requests > 0);
+    let is_due = view.phase == Phase::Paused
+        && has_traffic
+        && waits.should_print(step_key, &Code::PAUSED, TRAFFIC_TABLE_KEY);
+    if !is_due {
+        return Vec::new();
+    }
+    render_traffic_table(view)
+        .lines()
+        .map(|line| format!("  {line}"))
+        .collect()
 }
 
 #[cfg(test)]

@@ -95,6 +95,15 @@ impl fmt::Display for Line {
         let mut is_token = false;
         for arg in &self.rest {
             match arg.split_once('=') {
+                Some((name, value))
+                    if name.starts_with("--")
+                        && !name.ends_with("-token")
+                        && is_plain(name)
+                        && is_plain(value)
+                        && !is_token =>
+                {
+                    write!(f, " {arg}")?
+                }
                 Some((name, _)) if is_plain(name) && !is_token => write!(f, " {name}=…")?,
                 None if is_plain(arg) && !is_token => write!(f, " {arg}")?,
                 _ => f.write_str(" …")?,

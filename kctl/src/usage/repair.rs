@@ -85,7 +85,14 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
         .rposition(|arg| arg.split('=').next() == Some(rejected))?;
     let (replacements, value) = if rejected.starts_with('-') {
         let attached = line.rest[at].split_once('=').map(|(_, value)| value);
-        (translate_option(rejected), attached)
+        // A switch that is turned off has no counterpart.
+        if attached == Some("false") {
+            return None;
+        }
+        (
+            translate_option(rejected),
+            attached.filter(|value| *value != "true"),
+        )
     } else {
         (OPERAND_OPTIONS.to_vec(), Some(rejected))
     };

@@ -195,7 +195,7 @@ fn warn_of_skipped_executables(plugins: &[ResolvedPlugin]) {
     if !skipped.is_empty() {
         eprintln!(
             "▲ left out   {} in Go; add each executable to the command",
-            join_names(&skipped)
+            skipped.join(", ")
         );
     }
 }
@@ -262,7 +262,7 @@ fn warn_of_unmanaged_plugins(nodes: &[NodeView]) {
     if !unmanaged.is_empty() {
         eprintln!(
             "▲ left out   {}, which kctl does not manage; Kong needs them in KONG_PLUGINS too",
-            join_names(&Vec::from_iter(unmanaged))
+            Vec::from_iter(unmanaged).join(", ")
         );
     }
 }
@@ -342,11 +342,8 @@ fn announce_changes(
         return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message)
             .hint("to keep it, name another directory with --to; or take it out of KONG_PLUGINS"));
     }
-    if !dropped.is_empty() {
-        eprintln!(
-            "▲ deletes    {} of the earlier export",
-            join_names(&dropped)
-        );
+    for plugin in dropped {
+        eprintln!("▲ deletes    {plugin} of the earlier export");
     }
 
     for release in releases {
@@ -362,7 +359,7 @@ fn announce_changes(
     if !modules.is_empty() {
         eprintln!(
             "▲ replaces   the image's {}, also for its other plugins",
-            join_names(&Vec::from_iter(modules))
+            Vec::from_iter(modules).join(", ")
         );
     }
     let extended = Vec::from_iter(
@@ -398,7 +395,7 @@ fn print_result(
         environment,
         tested_with,
     };
-    printer.print_value(&output, &args.to.display().to_string(), || {
+    printer.print_data(&output, &args.to.display().to_string(), || {
         let count = plural::count(releases.len(), "plugin");
         let file = args.to.join(env_file::ENVIRONMENT_FILE);
         let variables = prefix_lines("  ", env_file::format_assignments(environment));

@@ -140,7 +140,7 @@ fn a_pod_is_judged_by_the_access_log_on_its_standard_output() {
 
     assert_rolled_back(
         &install(cluster, "2.0.0", &access_phase(DENIES), &[]),
-        &["REJECTIONS_ROSE pod: "],
+        &["pod failed", "REJECTIONS_ROSE"],
     );
 }
 

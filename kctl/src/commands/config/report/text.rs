@@ -20,10 +20,13 @@ impl DiffOutput {
     }
 
     /// Renders a plan that needs no confirmation. It has only examples of the usual changes, but
-    /// every removal, dropped value and changed priority.
+    /// every removal, downgrade, dropped value and changed priority.
     pub fn render_briefly(&self) -> String {
         let (usual, notable): (Vec<_>, Vec<_>) = self.installs.iter().partition(|install| {
-            install.dropped.is_empty() && install.priority.is_none() && !install.values_first
+            install.dropped.is_empty()
+                && install.priority.is_none()
+                && !install.values_first
+                && !install.is_downgrade()
         });
         let mut lines: Vec<_> = notable.into_iter().flat_map(describe_install).collect();
         lines.extend(list_examples(&usual, describe_install, "to install"));

@@ -24,6 +24,8 @@ pub fn is_omitted_when_empty(field: &FieldDescriptor) -> bool {
                 | "NodeView.kong_modules"
                 | "NodeView.plugins_setting"
                 | "NodeView.plugins_origin"
+                | "NodeView.architecture"
+                | "FoundPluginView.server"
                 | "Condition.facts"
                 | "NodePluginView.facts"
                 | "StepView.checked"

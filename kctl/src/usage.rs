@@ -1,4 +1,4 @@
-//! Parses the command line, and answers one that asks for help or names no command.
+//! Parses the command line, prints help, and suggests a command for an unknown line.
 
 mod guess;
 mod help;

@@ -33,7 +33,7 @@ impl FetchedSources {
         Ok(plugins)
     }
 
-    /// Makes one source of those that have executables of the same plugins, such as an archive for
+    /// Joins sources that have executables of the same plugins, such as an archive for
     /// each architecture.
     pub(super) fn join_go_builds(&mut self) {
         let mut joined: Vec<(BTreeSet<String>, Source)> = Vec::new();

@@ -19,7 +19,7 @@ pub struct ExportArgs {
     pub lua_dir: Option<PathBuf>,
     /// Directory for the sockets of plugins in Go. Default: /tmp.
     ///
-    /// Where other users share /tmp, name one that only Kong's workers can write.
+    /// Where other users share /tmp, name a directory that only Kong's workers can write.
     #[arg(long, value_name = "DIR")]
     pub socket_dir: Option<PathBuf>,
     /// Export the installed releases of a group instead of sources.

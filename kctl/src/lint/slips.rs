@@ -43,7 +43,7 @@ const ADDED_FIELDS: [&str; 10] = [
 pub struct Facts {
     /// The files that LuaJIT compiles.
     pub valid_files: BTreeSet<String>,
-    /// The globals of Kong, and those that a file of the release sets.
+    /// The globals that Kong or a file of the release sets.
     pub globals: BTreeSet<String>,
     /// The names in each record of the schema, by its path: `config.rules.*`. An array or a map
     /// has no names.

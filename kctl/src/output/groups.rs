@@ -19,8 +19,8 @@ pub fn group_by_key<K: PartialEq, V>(pairs: impl IntoIterator<Item = (K, V)>) ->
     groups
 }
 
-/// Takes pairs of a fact and a name, and returns each fact once. One that does not hold for all
-/// `total` names begins with those for which it does.
+/// Takes pairs of a fact and a name, and returns each fact once. A fact begins with its names,
+/// unless it holds for all `total` names.
 pub fn merge_facts(facts: impl IntoIterator<Item = (String, String)>, total: usize) -> Vec<String> {
     group_by_key(facts)
         .into_iter()

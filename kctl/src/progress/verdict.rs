@@ -76,7 +76,11 @@ struct ErrorText<'a> {
 
 fn list_errors(view: &OperationView) -> Vec<ErrorText<'_>> {
     let release = format!("{} {}", view.plugins.join(" "), view.version);
-    let own_error = view.error.iter().filter(|_| !has_followed_batch(view));
+    let own_error = if has_followed_batch(view) {
+        None
+    } else {
+        view.error.as_ref()
+    };
     view.steps
         .iter()
         .flat_map(|step| &step.nodes)

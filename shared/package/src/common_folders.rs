@@ -15,7 +15,10 @@ use crate::{directory, extras, path};
 
 /// Adds the modules that the plugin requires from beside `dir`, if that is the plugin's own folder.
 pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
-    let Some(plugins_dir) = dir.parent().filter(|_| is_plugin_folder(dir)) else {
+    if !is_plugin_folder(dir) {
+        return;
+    }
+    let Some(plugins_dir) = dir.parent() else {
         return;
     };
     let lua_files = chosen

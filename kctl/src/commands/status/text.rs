@@ -80,7 +80,7 @@ fn count_hidden_exceptions(total: usize, limit: usize) -> String {
     }
 }
 
-/// Shows the running operations, but only examples of those that wait alike in one batch.
+/// Shows the running operations, but only examples if many of a batch wait for the same reason.
 fn describe_operations(printer: &Printer, view: &StatusView) -> String {
     let mut operations: Vec<_> = view.operations.iter().collect();
     operations.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));

@@ -1,5 +1,5 @@
 //! Computes which values each expression of a [`Program`] may have. This follows the configuration
-//! and the PDK through variables, tables, calls and modules, whatever their names are.
+//! and the PDK through variables, tables, calls and modules, under any name.
 //!
 //! The order of statements does not count: a variable has all values that it ever gets. A node is
 //! evaluated again whenever a slot that it has read gets a new value.

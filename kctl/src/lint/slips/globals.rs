@@ -10,7 +10,7 @@ use super::program::{Access, Kind, Node, Program};
 use super::spelling::find_closest;
 use crate::lint::job::RawFinding;
 
-/// Globals that exist only sometimes: one that LuaSocket sets, a placeholder, those of other
+/// Globals that exist only sometimes: LuaSocket's `ltn12`, a placeholder, globals of other
 /// versions of Lua or Kong, and the usual switch for tests.
 const MAY_BE_NIL: [&str; 8] = [
     "ltn12",

@@ -81,8 +81,8 @@ pub fn check_releases(
     Ok(())
 }
 
-/// Fails if the Kong of this machine cannot load a compiled library. A test would miss one that a
-/// plugin loads only for a request.
+/// Fails if the Kong of this machine cannot load a compiled library. The preflight would miss
+/// a library that a plugin loads only for a request.
 pub fn ensure_libraries_fit(releases: &[Release]) -> Result<(), Fault> {
     let architecture = Architecture::native_name();
     match releases

@@ -1,5 +1,5 @@
-//! Gives a release in Go the priority and the arguments of the server that it replaces: that of the
-//! installed release, or one that was set up by hand.
+//! Gives a release in Go the priority and the arguments of the server that it replaces. That server
+//! belongs to the installed release, or the user has set it up by hand.
 //!
 //! They become part of the release, so nodes that join later, an undo and an export have them too.
 

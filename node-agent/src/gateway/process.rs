@@ -8,6 +8,7 @@
 mod clock;
 pub(crate) mod control_groups;
 mod environ;
+pub(crate) mod event_broker;
 mod master;
 pub mod plugin_servers;
 pub(crate) mod stale_sockets;

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, KongRole};
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, check_worker_set, is_reload_unfinished, not_ready};
@@ -20,7 +20,7 @@ use crate::gateway::kong::Kong;
 use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
 use crate::gateway::logs::kong_messages::quote;
 use crate::gateway::logs::load_errors::{find_init_failure, find_runtime_error};
-use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::gateway::process::{self, ProcessId, ProcessTree, event_broker};
 use crate::rights::Rights;
 use crate::servers::Server;
 
@@ -199,7 +199,11 @@ impl Kong {
             runtime_error = runtime_error.or_else(|| find_runtime_error(&logged_errors));
 
             let failure = match self.attempt_proof(wanted, baseline, tree).await {
-                Ok(tree) => return self.conclude_proof(wanted, baseline, &tree),
+                Ok(tree) => {
+                    self.conclude_proof(wanted, baseline, &tree)?;
+                    self.wait_until_configurable(&tree).await;
+                    return Ok(());
+                }
                 Err(Unproven::WorkersNotReplaced(failure)) => {
                     admin_api.reset();
                     failure
@@ -240,6 +244,15 @@ impl Kong {
                 POLL_INTERVAL
             };
             tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Kong's control plane or a tool may send a configuration as soon as the change has ended.
+    async fn wait_until_configurable(&self, tree: &ProcessTree) {
+        if let Ok(prepared) = self.read_prepared_cached()
+            && (prepared.role() == KongRole::DataPlane || self.is_posted(&prepared))
+        {
+            event_broker::wait_until_connected(tree).await;
         }
     }
 

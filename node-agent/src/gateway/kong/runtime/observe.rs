@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering;
 
 use kctl_conf_editor::dialect::{Dialect, KongVersion, PreflightSupport};
 use kctl_conf_editor::node_conf::NodeConf;
+use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Architecture, Failure, KongState, PostedConfig};
 
@@ -319,10 +320,18 @@ impl Kong {
         } else {
             return None;
         };
-        let names = names.join(",");
+        // Many plugins arrive in several batches, so a long list may soon be incomplete.
+        let advice = if names.iter().filter(|name| *name != "bundled").count() > MAX_NAMED {
+            format!(
+                "give it the value of `plugins` in {}",
+                self.config.conf.display()
+            )
+        } else {
+            format!("set KONG_PLUGINS={}", names.join(","))
+        };
         Some(Failure::new(
             code,
-            format!("{reason}, set KONG_PLUGINS={names} before Kong's next start, or unset it"),
+            format!("{reason}, {advice} before Kong's next start, or unset it"),
         ))
     }
 

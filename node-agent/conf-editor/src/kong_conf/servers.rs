@@ -39,6 +39,13 @@ pub fn key(server: &str, setting: &str) -> String {
     )
 }
 
+/// The names in the value of a list such as [`NAMES`]. `off` stands for none.
+pub fn split_names(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',')
+        .map(str::trim)
+        .filter(|name| !matches!(*name, "" | "off"))
+}
+
 /// The name of kctl's server for a plugin.
 pub fn name(plugin: &str) -> String {
     format!("{OWN_PREFIX}{}", plugin.replace('-', "_").to_lowercase())

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
 pub use kctl_conf_editor::kong_conf::servers::key;
+use kctl_conf_editor::kong_conf::servers::split_names;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
 use kctl_shared::time::Timestamp;
@@ -73,10 +74,7 @@ pub fn configured(
     let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| locate::DEFAULT_PREFIX.into()));
 
     let names = setting("pluginserver_names").unwrap_or_default();
-    let servers: Vec<_> = names
-        .split(',')
-        .map(str::trim)
-        .filter(|name| !matches!(*name, "" | "off"))
+    let servers: Vec<_> = split_names(&names)
         .map(|name| named_server(name.to_lowercase(), setting, &prefix, kong))
         .collect();
     if servers.is_empty() && kong.major_minor() < (3, 0) {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use kctl_conf_editor::kong_conf::KongConf;
-use kctl_conf_editor::kong_conf::servers::{self, NAMES};
+use kctl_conf_editor::kong_conf::servers::{self, NAMES, split_names};
 use kctl_node_agent::gateway::installation::{locate, resolve};
 use kctl_node_agent::gateway::process::utf8_variables;
 use kctl_node_agent::gateway::scratch::inheritance::key_of;
@@ -49,12 +49,12 @@ impl BaseImage {
 
     /// The names in `plugins`.
     pub fn plugins(&self) -> Vec<&str> {
-        split_list(self.get("plugins").unwrap_or("bundled"))
+        split_names(self.get("plugins").unwrap_or("bundled")).collect()
     }
 
     /// The image's plugin servers, except those of the `replaced` plugins.
     pub fn servers_except(&self, replaced: &[&PluginName]) -> Vec<&str> {
-        let mut names = split_list(self.get(NAMES).unwrap_or_default());
+        let mut names = Vec::from_iter(split_names(self.get(NAMES).unwrap_or_default()));
         for plugin in replaced {
             let server = self.find_server(plugin);
             names.retain(|name| *name != plugin.as_str() && Some(*name) != server.as_deref());
@@ -170,13 +170,6 @@ impl BaseImage {
     pub fn into_settings(self) -> BTreeMap<String, String> {
         self.settings
     }
-}
-
-fn split_list(list: &str) -> Vec<&str> {
-    list.split(',')
-        .map(str::trim)
-        .filter(|name| !matches!(*name, "" | "off"))
-        .collect()
 }
 
 fn read_conf(path: &Path) -> Result<BTreeMap<String, String>, Fault> {

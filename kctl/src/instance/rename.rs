@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::{DECLARATION_FILE, LoadedPackage, Package, Scan, Token};
 use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_shared::name::{PluginName, is_bundled};
 
 use super::expression::{Piece, Place, split_known_prefix};
 use super::reader::{Argument, Chunk, Names, file_of, read};
@@ -431,7 +431,11 @@ impl<'a> Renamer<'a> {
     /// The known prefix that an argument of `require` must have after the edits.
     fn expected_name(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> String {
         let (name, _) = split_known_prefix(&module.value);
-        if self.is_plugin_module(&name) {
+        // The reader may join the strings of two branches into one name, as in Kong's acme.
+        let is_joined = is_bundled(self.old)
+            && self.find_required_file(module).is_none()
+            && self.find_mentions(name.as_bytes()).next().is_some();
+        if self.is_plugin_module(&name) || is_joined {
             let old_root = format!("{ROOT}{}", self.old);
             let new_root = format!("{ROOT}{}", self.new);
             name.replacen(&old_root, &new_root, 1)

@@ -68,6 +68,14 @@ impl<'a> Sources<'a> {
         self.find_file(module).is_some() || self.job.files.iter().any(|file| file.key == library)
     }
 
+    /// Whether the plugin registers the module itself. A mock in an unused file does not count.
+    fn is_defined_in_code(&self, module: &str) -> bool {
+        self.scans.iter().any(|(file, scan)| {
+            scan.defined_modules.iter().any(|defined| defined == module)
+                && self.reachable_files().contains(file)
+        })
+    }
+
     /// The files that the plugin requires by a constant name, on any path.
     pub fn reachable_files(&self) -> BTreeSet<&'a str> {
         self.reachable_by(|_, _| true)
@@ -182,6 +190,7 @@ impl<'a> Sources<'a> {
                     ),
                     // `find_gone_modules` reports the modules that this version of Kong lacks.
                     Some(module) if self.is_gone(module) => return None,
+                    Some(module) if self.is_defined_in_code(module) => return None,
                     Some(module) => self.check_module(module, require.optional, kong_includes)?,
                 };
                 Some(RawFinding::of_require(rule, file, require, message))

@@ -85,6 +85,8 @@ pub struct Scan {
     pub mentions: Vec<Mention>,
     /// Every use of `ngx.shared.NAME` in which the name is a constant.
     pub dicts: Vec<Mention>,
+    /// The modules that the chunk puts into `package.loaded` or `package.preload`.
+    pub defined_modules: Vec<String>,
 }
 
 /// Functions that a reviewer of the code may want to know about: members of libraries, and global
@@ -125,7 +127,11 @@ impl Scan {
     }
 
     fn finding_count(&self) -> usize {
-        self.assignments.len() + self.requires.len() + self.mentions.len() + self.dicts.len()
+        self.assignments.len()
+            + self.requires.len()
+            + self.mentions.len()
+            + self.dicts.len()
+            + self.defined_modules.len()
     }
 
     /// Constant arguments of `require`.
@@ -185,6 +191,9 @@ impl Scanner<'_> {
                     .mentions
                     .extend(read_mention(tokens, at, name, line));
                 self.visit_ngx_shared(at, line);
+                self.scan
+                    .defined_modules
+                    .extend(read_defined_module(&tokens[at..]));
             }
             Token::Assign => self.visit_assignment(at),
             _ => {}
@@ -213,6 +222,10 @@ impl Scanner<'_> {
 
         // In `local a, b = …` the first value is not b's.
         let has_several_targets = !is_in_table && at >= 2 && tokens[at - 2] == Token::Sign(b',');
+        // In `else name = "a." .. name`, the last value of `name` may be that of the other branch.
+        if !is_in_table && !is_member && self.blocks.is_in_if() {
+            self.constants.remove(&key);
+        }
         let value = match read_constant(tokens, at + 1, &self.constants) {
             Some((text, end)) if !has_several_targets && can_end_expression(tokens.get(end)) => {
                 Some(text)
@@ -276,6 +289,26 @@ fn read_require(
         conditional: blocks.is_in_if() || previous == Some(&Token::Name("and")),
         deferred: blocks.function().is_some(),
     })
+}
+
+/// The NAME of `package.loaded[NAME] = …` or `package.preload[NAME] = …` at the start of `tokens`.
+fn read_defined_module(tokens: &[Token<'_>]) -> Option<String> {
+    let [
+        Token::Name("package"),
+        Token::Sign(b'.'),
+        Token::Name("loaded" | "preload"),
+        Token::Sign(b'['),
+        Token::Text(module),
+        Token::Sign(b']'),
+        Token::Assign,
+        value,
+        ..,
+    ] = tokens
+    else {
+        return None;
+    };
+    // `nil` only makes Lua load the module again.
+    (*value != Token::Name("nil")).then(|| module.replace('/', "."))
 }
 
 /// Returns a mention if the `name` at `at` begins one of the [`WATCHED_FUNCTIONS`].

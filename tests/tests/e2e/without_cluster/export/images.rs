@@ -164,6 +164,44 @@ fn a_patched_bundled_plugin_gets_another_name_and_uses_the_rest_of_the_original(
 }
 
 #[test]
+fn a_patched_bundled_plugin_may_choose_a_module_at_run_time() {
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
+    let code = "local function open(name)
+        if name == 'kong' then name = 'kong.plugins.acme.store' else name = 'resty.' .. name end
+        return require(name)
+    end";
+    write_plugin(root, "acme", code);
+    write(root, "acme/store.lua", "return {}");
+
+    export(root, NO_KONG, "./acme --as my-acme --to out").ok();
+
+    assert_contains(
+        &read(root, "out/kong/plugins/my-acme/handler.lua"),
+        "kong.plugins.my-acme.store",
+    );
+}
+
+#[test]
+fn a_module_that_the_plugin_registers_is_no_dependency() {
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
+    write_plugin(
+        root,
+        "stamp",
+        "package.loaded['tally'] = {} require 'tally'",
+    );
+    write_plugin(
+        root,
+        "seal",
+        "package.loaded['tally'] = nil require 'tally'",
+    );
+
+    export(root, NO_KONG, "./stamp --to a").ok();
+    export(root, NO_KONG, "./seal --to b").fails_with("MISSING_DEPENDENCY");
+}
+
+#[test]
 fn a_custom_vault_is_explained() {
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path();

@@ -38,6 +38,11 @@ const ADDED_FIELDS: [&str; 10] = [
     "__seq__",
 ];
 
+/// Keys that schema.lua has without defining a field of that name.
+const SCHEMA_KEYWORDS: [&str; 7] = [
+    "name", "type", "fields", "elements", "keys", "values", "default",
+];
+
 /// The results of loading the plugin, from `lua/facts.lua`.
 #[derive(Debug)]
 pub struct Facts {
@@ -115,7 +120,10 @@ fn check_phase<'a>(
         return None;
     };
     let handler = flow.find_handler(table)?;
-    let phase = find_closest(name, pdk::PHASES)?;
+    // Beside `init_worker`, a function `init` is a helper.
+    let shortened =
+        pdk::find_shortened_phase(name).filter(|phase| !flow.is_assigned(handler, phase));
+    let phase = find_closest(name, pdk::PHASES).or(shortened)?;
     let is_function = flow
         .values(value)
         .iter()
@@ -174,7 +182,9 @@ fn check_member<'a>(
                     .fields
                     .get(path)
                     .filter(|fields| !fields.contains(name))?;
-                let meant = find_closest(name, fields.iter().map(String::as_str))?;
+                let meant = find_closest(name, fields.iter().map(String::as_str))
+                    .map(str::to_owned)
+                    .or_else(|| find_nested_field(facts, path, name))?;
                 if is_conditional_field(program, facts, name) {
                     return None;
                 }
@@ -190,13 +200,21 @@ fn check_member<'a>(
     slip.map(|(rule, message)| RawFinding::at_line(rule, node.file, node.line, message))
 }
 
+/// `redis.host` for `redis_host`, if the record at `path` has that.
+fn find_nested_field(facts: &Facts, path: &str, name: &str) -> Option<String> {
+    let (record, field) = name.split_once('_')?;
+    let fields = facts.fields.get(&format!("{path}.{record}"))?;
+    fields.contains(field).then(|| format!("{record}.{field}"))
+}
+
 /// Whether schema.lua defines the field in code that did not run, such as that for another Kong.
 fn is_conditional_field(program: &Program<'_>, facts: &Facts, field: &str) -> bool {
     let defines_field = |node: &Node<'_>| match node.kind {
         Kind::Member { name, access, .. } => name == field && access == Access::Write,
         _ => false,
     };
-    facts.fields.values().all(|names| !names.contains(field))
+    !SCHEMA_KEYWORDS.contains(&field)
+        && facts.fields.values().all(|names| !names.contains(field))
         && program
             .nodes
             .iter()

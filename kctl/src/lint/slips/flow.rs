@@ -189,6 +189,7 @@ impl<'a> Flow<'a> {
     fn evaluate(&mut self) -> Vec<Value<'a>> {
         let node = self.current;
         match *self.program.kind(node) {
+            Kind::Unknown => vec![Value::Unknown],
             Kind::Table => vec![Value::Table(node)],
             Kind::Function { .. } => vec![Value::Function(node)],
             Kind::Global { name, .. } => self.read_member(Value::GLOBALS, name),

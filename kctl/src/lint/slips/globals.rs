@@ -23,6 +23,11 @@ const MAY_BE_NIL: [&str; 8] = [
     "_TEST",
 ];
 
+/// Nobody means a global by these names, even after testing for it.
+const USUAL_LOCALS: [&str; 8] = [
+    "err", "ok", "res", "body", "token", "conf", "config", "self",
+];
+
 /// Reports each undefined global among the nodes of one file, at its first read.
 pub fn check_file<'a>(
     program: &Program<'a>,
@@ -54,17 +59,21 @@ pub fn check_file<'a>(
             continue;
         }
         let (node, scope, access) = reads[0];
+        let is_usual_local = USUAL_LOCALS.contains(&name);
         let visible = program.list_locals(scope).map(|(_, name)| name);
         let hint = match find_closest(
             name,
             visible.chain(facts.globals.iter().map(String::as_str)),
         ) {
             Some(meant) => format!("; did you mean {meant}?"),
+            None if access == Access::Probe && !is_usual_local => continue,
+            // A switch for tests, such as `_UNIT_TEST`.
+            None if access == Access::Test && name.starts_with('_') => continue,
             None if locals.contains(&name) => {
                 "; the local of that name is not in scope here".to_owned()
             }
             // `if tracer then tracer.start() end` expects that the global may be missing.
-            None if access == Access::Test && reads.len() > 1 => continue,
+            None if access == Access::Test && reads.len() > 1 && !is_usual_local => continue,
             None => String::new(),
         };
         let message = format!("{name} is not defined{hint}");

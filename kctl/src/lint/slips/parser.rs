@@ -133,10 +133,11 @@ impl<'a> Parser<'a, '_> {
             {
                 *access = Access::Write;
             }
-            let value = values
-                .get(index)
-                .copied()
-                .unwrap_or_else(|| self.add(Kind::Other));
+            let value = match values.get(index) {
+                Some(&value) => value,
+                None if values.is_empty() => self.add(Kind::Other),
+                None => self.add(Kind::Unknown),
+            };
             self.add(Kind::Assignment { target, value });
         }
     }
@@ -241,6 +242,9 @@ impl Parser<'_, '_> {
         {
             let element = self.add(Kind::Element(table));
             self.assign(&locals[1..], &[element]);
+        } else {
+            let unknown = self.add(Kind::Unknown);
+            self.assign(&locals, &[unknown]);
         }
         self.expect("do")?;
         self.read_block("end")
@@ -321,8 +325,9 @@ impl<'a> Parser<'a, '_> {
             return Some(local);
         }
         let access = match [-3, -2, 0, 1].map(|offset| self.peek(offset)) {
-            ["type", "(", ")", _]
-            | [_, _, "==" | "~=", "nil"]
+            ["type", "(", ")", _] => Access::Probe,
+            [target, "=", "or", _] if target == name => Access::Probe,
+            [_, _, "==" | "~=", "nil"]
             | [
                 _,
                 "if" | "elseif" | "not" | "and" | "=" | "(" | "return",

@@ -58,10 +58,36 @@ pub fn suggest(table: &str, name: &str) -> Option<String> {
         return Some(format!("{counterpart}.{name}"));
     }
 
+    if let Some(owner) = find_owner(table, name) {
+        return Some(format!("{owner}.{name}"));
+    }
+
     let names = || members.iter().copied();
     let meant = names()
         .find(|member| member.trim_start_matches("get_") == name.trim_start_matches("get_"))
-        .or_else(|| find_closest(name, names()))
+        .or_else(|| find_closest(&name.replace("remove_", "clear_"), names()))
         .or_else(|| find_abbreviation(name, names()))?;
     Some(format!("{table}.{meant}"))
+}
+
+/// The table that really has `name`: a child of `table`, or else the only table with that member.
+fn find_owner(table: &str, name: &str) -> Option<&'static str> {
+    let owners = Vec::from_iter(list_tables().filter(|owner| TABLES[owner].contains(name)));
+    let child = owners.iter().copied().find(|owner| {
+        owner
+            .rsplit_once('.')
+            .is_some_and(|(parent, _)| parent == table)
+    });
+    // A single word, such as `get`, is too common to point to an unrelated table.
+    child.or(match owners[..] {
+        [only] if name.contains('_') => Some(only),
+        _ => None,
+    })
+}
+
+/// The phase whose first word is `name`: `header_filter` for `header`.
+pub fn find_shortened_phase(name: &str) -> Option<&'static str> {
+    PHASES
+        .into_iter()
+        .find(|phase| phase.split('_').next() == Some(name))
 }

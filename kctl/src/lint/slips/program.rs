@@ -26,6 +26,8 @@ pub enum Access {
     Read,
     /// A read that only tests the value, as in `if x then`.
     Test,
+    /// A read that expects no value, as in `type(x)` or `x = x or 1`.
+    Probe,
     Write,
 }
 
@@ -33,6 +35,8 @@ pub enum Access {
 pub enum Kind<'a> {
     /// An expression whose value does not matter, such as a sum.
     Other,
+    /// A value that is not followed, such as the second result of a call.
+    Unknown,
     Text(&'a str),
     /// A concatenation that ends with this text.
     Suffix(&'a str),

@@ -11,6 +11,7 @@ const FIELDS: &str = "
     return { name = 'p', fields = { { config = { type = 'record', fields = {
       { header = { type = 'string' } },
       { route_ids = { type = 'array', elements = { type = 'string' } } },
+      { names = { type = 'string' } },
       { redis = record('host') },
       { cluster = record('hosts') },
       { rules = { type = 'array', elements = record('path') } },
@@ -50,6 +51,7 @@ fn assert_slip(code: &str, rule: Code, ending: &str) {
 fn a_near_miss_of_a_phase_names_the_phase() {
     for (code, ending) in [
         ("function H:acess() end", "access?"),
+        ("function H:init() end", "init_worker?"),
         ("H.headerFilter = function() end", "header_filter?"),
         ("local function f() end H['logs'] = f", "log?"),
         (
@@ -77,6 +79,9 @@ fn a_near_miss_in_the_pdk_names_the_member() {
         ),
         ("kong.tracing.get_active_span()", ".active_span?"),
         ("kong.ctx.shard.a = 1", "kong.ctx.shared?"),
+        ("kong.exit(401)", "kong.response.exit?"),
+        ("kong.request.get_ip()", "kong.client.get_ip?"),
+        ("kong.response.remove_header('a')", ".clear_header?"),
     ] {
         assert_slip(&in_access(code), Code::PDK_MISSPELT, ending);
     }
@@ -86,6 +91,8 @@ fn a_near_miss_in_the_pdk_names_the_member() {
 fn a_near_miss_of_a_field_names_the_field() {
     for (code, ending) in [
         ("return c.heder", "header?"),
+        ("return c.redis_host", "redis.host?"),
+        ("return c.name", "names?"),
         (
             "local all = { one = function(a) return a.heder end } all[c.header](c)",
             "header?",
@@ -123,6 +130,7 @@ fn an_undefined_global_is_reported_once() {
         ("if missing then return end", "missing is not defined"),
         ("local value = 1 return valeu", "value?"),
         ("return tostirng(1)", "tostring?"),
+        ("if err then print(err) end", "err is not defined"),
         ("do local body end return body", "in scope here"),
         ("if c then local body else return body end", "in scope here"),
         ("for index = 1, index do end", "in scope here"),
@@ -146,6 +154,10 @@ fn correct_code_gets_no_warning() {
         "self:logs() end function H:logs()",
         "end function H:_log()",
         "H.logs = {}",
+        "end function H:init_worker() end function H:init()",
+        "local cjson = cjson or require 'cjson'",
+        "if _UNIT_TEST or type(tracer) == 'table' then return end",
+        "local function f(a) return a.headers end local _, b = pcall(print) f(c) f(b)",
         "require 'socket.http' return ltn12.sink",
         "local kong = { respnse = 1 } return kong.respnse",
         "return kong.db.anything, kong.ctx.shared.heder, kong.websocket, kong.request.get_id",

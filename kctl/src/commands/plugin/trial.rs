@@ -115,7 +115,10 @@ impl Trial<'_> {
     }
 
     async fn run_alone(&self, release: &Staged<'_>, plan: &Plan) -> Outcome<Run> {
-        let setup = release.setup(&self.input.config, self.kong.variables())?;
+        let setup = release.setup(
+            &plan::unwrap_config(&self.input.config, release.schema.as_ref()),
+            self.kong.variables(),
+        )?;
         let run = self.rehearser().run_once(&setup, &plan.requests).await;
         Ok(run.map_err(|error| verdict::explain_start_error(error, release))?)
     }
@@ -149,7 +152,7 @@ impl Trial<'_> {
 
     /// The configuration for `release`, without the fields that only `other` has.
     fn fit_config(&self, release: &Staged<'_>, other: &Staged<'_>) -> Value {
-        let mut config = self.input.config.clone();
+        let mut config = plan::unwrap_config(&self.input.config, release.schema.as_ref());
         if let (Some(schema), Some(other_schema)) = (&release.schema, &other.schema) {
             for field in plan::remove_foreign_fields(&mut config, schema, other_schema) {
                 eprintln!("▲ only one release has the field {field}; the other runs without it");

@@ -31,7 +31,7 @@ fn a_trial_shows_the_answer_the_upstream_and_the_log() {
     let temp = tempfile::tempdir().unwrap();
     let source = plugins::with_code(temp.path(), "guard", "1.0.0", GUARD);
 
-    let text = try_plugin(&source, &[]).ok();
+    let text = try_plugin(&source, &["config.header=x-v"]).ok();
     assert_contains(&text, "POST / → 401");
     assert_contains(
         &text,

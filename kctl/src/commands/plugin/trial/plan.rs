@@ -104,6 +104,19 @@ fn is_required(schema: &Schema, field: &str) -> bool {
     })
 }
 
+/// Reads `config.minute=5`, the notation of Kong's Admin API, as `minute=5`, unless the plugin may
+/// have a field named `config`.
+pub fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
+    let lacks_field = schema.is_some_and(|schema| !schema.fields.contains_key("config.config"));
+    let has_one_field = config.as_object().is_some_and(|fields| fields.len() == 1);
+    let inner = &config["config"];
+    if lacks_field && has_one_field && inner.is_object() {
+        inner.clone()
+    } else {
+        config.clone()
+    }
+}
+
 /// Removes the fields that `other` has and `own` lacks, and returns their paths. A field that both
 /// lack stays, so that Kong reports a misspelt name.
 pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -> Vec<String> {

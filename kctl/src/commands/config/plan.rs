@@ -105,6 +105,7 @@ pub async fn make(
     schemas.mask_all_values_of(&forecast.with_secret_fields);
     let mut validate = |installs: &mut [_]| {
         schemas.validate(
+            ctx,
             &compared_files.request,
             &forecast.inherited,
             installs,

@@ -133,6 +133,7 @@ impl Schemas {
     /// files ask for.
     pub fn validate(
         &self,
+        ctx: &CommandContext,
         request: &ConfigsRequest,
         inherited: &[InheritedConfig],
         installs: &mut [Install],
@@ -163,7 +164,7 @@ impl Schemas {
                 .filter(|config| !(install.values_first && config.requested))
                 .collect();
             findings.check_requested(schema, request, install)?;
-            findings.check_inherited(schema, &inherited, install, options)?;
+            findings.check_inherited(ctx, schema, &inherited, install, options)?;
 
             install.dropped = inherited
                 .iter()
@@ -302,6 +303,7 @@ impl Findings {
 
     fn check_inherited(
         &mut self,
+        ctx: &CommandContext,
         schema: &NewSchema,
         inherited: &[&InheritedConfig],
         install: &Install,
@@ -340,12 +342,17 @@ impl Findings {
         }
 
         for ((reason, is_certain), scopes) in scopes_by_reason {
+            // No field of the JSON lists the scopes, so its message has them all.
+            let scopes = if ctx.printer.is_table() {
+                join_names(&scopes)
+            } else {
+                scopes.join(", ")
+            };
             let verb = if is_certain { "rejects" } else { "may reject" };
             let message = format!(
-                "{} {} starts with the values that Kong has now, and {verb} those of {}: {reason}",
-                install.plugin,
-                install.to,
-                join_names(&scopes)
+                "{} {} starts with the values that Kong has now, and {verb} those of \
+                 {scopes}: {reason}",
+                install.plugin, install.to
             );
             if is_certain && !options.request.force_config {
                 self.problems.push(ConfigProblem {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kctl_control_plane::rollout::traffic::summary::SEPARATOR;
 use kctl_shared::codes::Code;
+use kctl_shared::operation::{StepKind, StepPhase};
 use kctl_shared::operation_log::step_title;
 use kctl_shared::proto::v1::{OperationView, StepView};
 use kctl_shared::rehearsal_text;
@@ -96,7 +97,7 @@ impl BatchLines {
                     && !open_titles.contains(&title)
                     && followed.printed_steps.insert(index)
                 {
-                    ended.push((title, (describe_without_traffic(step), plugin.clone())));
+                    ended.push((title, (describe_shared_result(step), plugin.clone())));
                 }
             }
         }
@@ -151,8 +152,12 @@ impl BatchLines {
     }
 }
 
-fn describe_without_traffic(step: &StepView) -> String {
-    let result = describe_result(step);
+fn describe_shared_result(step: &StepView) -> String {
+    let mut result = describe_result(step);
+    // Plugins with equal counts share a line, whose count is not their sum.
+    if step.name == StepKind::Detach && step.phase == StepPhase::Done {
+        result.insert_str(0, "per plugin, ");
+    }
     let traffic = format!("{SEPARATOR}{}", step.checked);
     result.strip_suffix(&traffic).unwrap_or(&result).to_owned()
 }

@@ -30,7 +30,17 @@ pub(super) async fn keep_options(
     if package.runtime().is_lua() {
         return Ok(package);
     }
-    let mut options = ServerOptions::of(&package);
+    complete_options(ctx, &package, request)
+        .await?
+        .apply(package)
+}
+
+async fn complete_options(
+    ctx: &CommandContext,
+    package: &Package,
+    request: &InstallRequest,
+) -> Result<ServerOptions, Fault> {
+    let mut options = ServerOptions::of(package);
     let plugins = group_plugins(ctx, group_name(&request.group)).await?;
 
     if let Some(view) = plugins
@@ -43,12 +53,12 @@ pub(super) async fn keep_options(
     }
     if request.adopt {
         let nodes = target_nodes(ctx, request).await?;
-        let takeover = Takeover::of(&package, &nodes);
+        let takeover = Takeover::of(package, &nodes);
         takeover.keep_priority(&mut options)?;
         takeover.keep_args(&mut options)?;
         takeover.print_warnings();
     }
-    options.apply(package)
+    Ok(options)
 }
 
 /// For a stored release, which cannot take any option over.
@@ -60,8 +70,11 @@ pub async fn ensure_options_are_kept(
     package: &Package,
     request: &InstallRequest,
 ) -> Result<(), Fault> {
-    let completed = keep_options(ctx, package.clone(), request).await?;
-    let flags = format_added_flags(&ServerOptions::of(package), &ServerOptions::of(&completed));
+    if package.runtime().is_lua() {
+        return Ok(());
+    }
+    let completed = complete_options(ctx, package, request).await?;
+    let flags = format_added_flags(&ServerOptions::of(package), &completed);
     if flags.is_empty() {
         return Ok(());
     }

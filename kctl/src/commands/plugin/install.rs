@@ -19,6 +19,7 @@ pub mod rehearse;
 mod resolve;
 
 use bytes::Bytes;
+use kctl_package::Package;
 use kctl_package::upload::messages;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -34,7 +35,7 @@ use super::batch;
 use super::change::{finish, group_name};
 use super::source::{Destination, NewLock};
 use super::summary::{describe_install, describe_installs};
-use crate::cli::{FlowArgs, InstallArgs};
+use crate::cli::InstallArgs;
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
@@ -101,7 +102,7 @@ pub async fn roll_out_checked(
         }
         accepted => accepted?,
     };
-    let outcome = follow(ctx, accepted, plugins, &options.flow).await;
+    let outcome = follow(ctx, accepted, plugins, options).await;
 
     if let Some(lock) = lock
         && !options.flow.dry_run
@@ -269,8 +270,9 @@ pub async fn follow(
     ctx: &CommandContext,
     accepted: Accepted,
     plugins: &[CheckedPlugin],
-    flow: &FlowArgs,
+    options: &InstallOptions,
 ) -> Outcome {
+    let flow = &options.flow;
     let names: Vec<String> = plugins
         .iter()
         .map(|plugin| plugin.package.plugin.to_string())
@@ -290,11 +292,32 @@ pub async fn follow(
         Accepted::One(accepted) => {
             let name = &names[0];
             let note = accepted.note.clone();
-            let release = format!("{name} {}", plugins[0].package.version);
+            let package = &plugins[0].package;
+            let release = if accepted.operation.is_none() {
+                describe_unchanged(ctx, package, group_name(&options.request.group)).await
+            } else {
+                format!("{name} {}", package.version)
+            };
             finish(ctx, *accepted, flow, &format!("plugin/{name}"), |view| {
                 describe_install(&release, view, &note)
             })
             .await
         }
+    }
+}
+
+/// Names the installed release with the files of `package`. Its version may be another.
+async fn describe_unchanged(ctx: &CommandContext, package: &Package, group: &str) -> String {
+    let Package {
+        plugin, version, ..
+    } = package;
+    let digest = package.digest().to_string();
+    let installed = group_plugins(ctx, group).await.unwrap_or_default();
+    match installed
+        .iter()
+        .find(|view| view.digest == digest && view.version != *version)
+    {
+        Some(view) => format!("{plugin} {} (the same files as {version})", view.version),
+        None => format!("{plugin} {version}"),
     }
 }

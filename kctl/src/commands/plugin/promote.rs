@@ -91,7 +91,7 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
             let source = find_rejected_plugin(&fault, &sources);
             replace_hint(fault, source)
         })?;
-    follow(ctx, accepted, &plugins, &options.flow).await
+    follow(ctx, accepted, &plugins, &options).await
 }
 
 /// Finds the plugin that `fault` is about. With several plugins, the message begins with its name.

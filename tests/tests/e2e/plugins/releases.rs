@@ -267,6 +267,10 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     run("plugin keygen").ok();
     run("plugin sign x-1.0.0 --key kctl.key").ok();
     run("plugin install x-1.0.0 --all-nodes --as-version 1.0.0-rc.1").ok();
+    assert_contains(
+        &run("plugin install x-1.0.0 --all-nodes").ok(),
+        "x 1.0.0-rc.1 (the same files as 1.0.0) is already installed",
+    );
     let digest = run_json(&cluster, "plugin get x")["digest"].clone();
 
     // The diff names the changed files and schema fields, as text and as JSON.

@@ -264,6 +264,11 @@ impl Cluster {
         Some(entry["version"].as_str().unwrap_or_default().to_owned())
     }
 
+    pub fn loaded_priority(&self, node: &Value, plugin: &str) -> Option<u64> {
+        let (_, root) = get(&format!("{}/", node["admin"].as_str()?)).ok()?;
+        root["plugins"]["available_on_server"][plugin]["priority"].as_u64()
+    }
+
     /// The loaded version of `plugin` on each node.
     pub fn loaded_versions(&self, plugin: &str) -> Vec<Option<String>> {
         self.nodes()

@@ -188,6 +188,17 @@ fn a_former_file_applies_after_a_prune_and_a_removal() {
 }
 
 #[test]
+fn a_given_priority_follows_upgrades_files_and_undos() {
+    for language in ["lua", "go"] {
+        assert_passes(&Script::parse(&format!(
+            "postgres cluster {language} few-routes short-requests
+             apply install-with-options set-idle-key delete-idle-config undo-config
+             install apply-former undo undo-to-first"
+        )));
+    }
+}
+
+#[test]
 #[ignore = "takes long; tests/scripts/soak runs it"]
 fn many_seeds_keep_the_invariants() {
     let first = env_number("KCTL_TEST_SEED", 0);

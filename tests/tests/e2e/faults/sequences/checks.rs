@@ -14,7 +14,7 @@ use kctl_tests::wait::within;
 use serde_json::Value;
 
 use super::gateway::Gateway;
-use super::model::{DEFAULT_EXTRA, Model, Release, Route};
+use super::model::{DEFAULT_EXTRA, Model, PRIORITY_BOUNDARY, Release, Route};
 use super::releases::HEADER;
 use super::script::Language;
 use super::websockets::send;
@@ -116,6 +116,12 @@ pub fn assert_served(gateway: &Gateway, model: &Model) {
         loaded,
         model.release().map(Release::version),
         "Kong runs another release"
+    );
+    let priority = gateway.cluster().loaded_priority(&gateway.nodes[0], NAME);
+    assert_eq!(
+        priority.filter(|priority| *priority > PRIORITY_BOUNDARY),
+        model.release().and_then(|release| release.priority),
+        "the plugin has another priority"
     );
 }
 

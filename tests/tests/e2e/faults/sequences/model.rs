@@ -12,6 +12,8 @@ use kctl_shared::word_enum;
 use super::script::{Command, Language, Setup, Store};
 
 pub const DEFAULT_EXTRA: u32 = 5;
+/// The plugin's own priority is below this value, and every `--priority` is above it.
+pub const PRIORITY_BOUNDARY: u64 = 3000;
 /// How many revisions of a plugin kctl keeps.
 const KEPT_REVISIONS: usize = 20;
 
@@ -37,6 +39,8 @@ pub struct Release {
     number: u32,
     pub has_extra: bool,
     pub flaw: Option<Flaw>,
+    /// From `--priority`.
+    pub priority: Option<u64>,
 }
 
 impl Release {
@@ -151,6 +155,7 @@ impl Model {
             number: self.step,
             has_extra: self.has_extra(),
             flaw,
+            priority: None,
         }
     }
 
@@ -168,6 +173,10 @@ impl Model {
             has_extra: !self.has_extra(),
             ..self.new_release(None)
         }
+    }
+
+    pub fn new_priority(&self) -> u64 {
+        PRIORITY_BOUNDARY + u64::from(self.step)
     }
 
     pub fn new_key(&self) -> String {
@@ -213,6 +222,7 @@ impl Model {
         let runs_on_busy_route = self.config(Route::Busy).is_some();
         match command {
             Command::Install
+            | Command::InstallWithOptions
             | Command::InstallBroken
             | Command::CanaryAndAbort
             | Command::Try
@@ -232,14 +242,14 @@ impl Model {
             Command::ChangeSchema => is_installed && self.setup.language == Language::Lua,
             Command::SetExtra => runs_on_busy_route && self.has_extra(),
             Command::ResetExtra => self.chosen_extra().is_some(),
+            Command::DeleteIdleConfig => self.config(Route::Idle).is_some(),
             Command::ConfigureByHand => {
                 is_installed && self.by_hand.is_none() && self.setup.store != Store::DbLess
             }
             Command::UndoConfig => is_installed && self.former_configs.is_some(),
-            Command::ApplyFormer => self
-                .oldest_file
-                .as_ref()
-                .is_some_and(|file| Some(file.release) != self.release()),
+            Command::ApplyFormer => self.oldest_file.as_ref().is_some_and(|file| {
+                Some(file.release.number) != self.release().map(|release| release.number)
+            }),
             Command::Undo | Command::UndoAndAbort => self
                 .undo_target()
                 .is_some_and(|target| Some(target) != self.release()),
@@ -257,6 +267,10 @@ impl Model {
         let extra = self.new_extra();
         match command {
             Command::Install => self.install(self.new_release(None)),
+            Command::InstallWithOptions => self.install(Release {
+                priority: Some(self.new_priority()),
+                ..self.new_release(None)
+            }),
             // kctl rejects an upgrade that would drop a value that the user has chosen.
             Command::ChangeSchema if self.chosen_extra().is_some() => {}
             Command::ChangeSchema => self.install(self.new_release_with_other_schema()),
@@ -270,6 +284,11 @@ impl Model {
             Command::SetIdleKey => self.edit_config(Route::Idle, |config| config.key = key),
             Command::SetExtra => self.edit_config(Route::Busy, |config| config.extra = Some(extra)),
             Command::ResetExtra => self.edit_config(Route::Busy, |config| config.extra = None),
+            Command::DeleteIdleConfig => {
+                let mut configs = self.configs.clone();
+                configs.remove(&Route::Idle);
+                self.replace_configs(configs);
+            }
             Command::ConfigureByHand => self.by_hand = Some(Config { key, extra: None }),
             Command::UndoConfig => self.replace_configs(self.former_configs.clone().unwrap()),
             Command::Apply => self.apply(self.new_file()),
@@ -297,7 +316,13 @@ impl Model {
         self.step += 1;
     }
 
-    fn install(&mut self, release: Release) {
+    fn install(&mut self, mut release: Release) {
+        // An upgrade in Go keeps the options of the server.
+        if self.setup.language == Language::Go
+            && let Some(installed) = self.release()
+        {
+            release.priority = release.priority.or(installed.priority);
+        }
         // An install after a removal starts without configurations. Only an undo restores them.
         if self.release().is_none() {
             self.configs.clear();

@@ -74,6 +74,8 @@ word_enum! {
     pub enum Command {
         /// Installs a new release, with the same schema.
         Install = "install",
+        /// The same with `--priority`, and in Go with `--server-args`.
+        InstallWithOptions = "install-with-options",
         /// Upgrades to a schema that gains or loses the field `extra`.
         ChangeSchema = "change-schema",
         /// The release throws on every request, under traffic. It is not rehearsed.
@@ -98,6 +100,8 @@ word_enum! {
         SetKey = "set-key",
         /// Sets `key` on the route without traffic.
         SetIdleKey = "set-idle-key",
+        /// Deletes the configuration of the route without traffic.
+        DeleteIdleConfig = "delete-idle-config",
         SetExtra = "set-extra",
         ResetExtra = "reset-extra",
         /// Another tool configures the plugin on a route, through the Admin API.

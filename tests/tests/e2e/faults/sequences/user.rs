@@ -17,7 +17,7 @@ use super::checks;
 use super::gateway::{Gateway, create};
 use super::model::{ApplyFile, Flaw, Model, Release, Route};
 use super::releases::{write_empty_file, write_file, write_release};
-use super::script::{Command, Connections, Control, Setup, Store};
+use super::script::{Command, Connections, Control, Language, Setup, Store};
 use super::websockets::Websocket;
 use crate::fixtures::exit_code::{FINDINGS, IN_PROGRESS, OPERATION_FAILED, SUCCESS};
 
@@ -137,6 +137,7 @@ impl User {
                 self.open_websockets();
             }
             Command::Install
+            | Command::InstallWithOptions
             | Command::ChangeSchema
             | Command::InstallThrowing
             | Command::InstallBroken
@@ -170,6 +171,9 @@ impl User {
         let key = format!("key={}", before.new_key());
         match command {
             Command::Install => self.install(before.new_release(None), &[], SUCCESS),
+            Command::InstallWithOptions => {
+                self.install_with_options(before.new_release(None), before.new_priority())
+            }
             // The user has set `extra`, which the other schema lacks.
             Command::ChangeSchema if before.chosen_extra().is_some() => {
                 self.assert_upgrade_is_rejected(before.new_release_with_other_schema())
@@ -208,6 +212,7 @@ impl User {
             Command::DetachAndAbort => self.detach_and_abort(),
             Command::SetKey => self.set_config(Route::Busy, &key),
             Command::SetIdleKey => self.set_config(Route::Idle, &key),
+            Command::DeleteIdleConfig => self.delete_config(Route::Idle),
             Command::SetExtra => {
                 self.set_config(Route::Busy, &format!("extra={}", before.new_extra()))
             }
@@ -349,6 +354,22 @@ impl User {
     fn install(&mut self, release: Release, options: &[&str], expected_code: i32) {
         let source = self.write_source(release);
         self.change_plugin(&[&["install", &source], options].concat(), expected_code);
+    }
+
+    fn install_with_options(&mut self, release: Release, priority: u64) {
+        let priority = priority.to_string();
+        let mut options = vec!["--priority", &priority];
+        if self.gateway.setup.language == Language::Go {
+            options.extend(["--server-args", "strict"]);
+        }
+        self.install(release, &options, SUCCESS);
+    }
+
+    fn delete_config(&mut self, route: Route) {
+        self.kctl(
+            &["config", "delete", NAME, "--route", route.as_str(), "-y"],
+            SUCCESS,
+        );
     }
 
     fn set_config(&mut self, route: Route, value: &str) {

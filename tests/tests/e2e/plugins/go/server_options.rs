@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kctl_tests::cluster::{Cluster, request};
+use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode, NAME};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::until;
@@ -22,11 +22,6 @@ fn read_args(node: &Value) -> Vec<String> {
         .collect()
 }
 
-fn read_priority(node: &Value) -> Value {
-    let (_, root) = request(reqwest::Method::GET, str_field(node, "admin"), None).unwrap();
-    root["plugins"]["available_on_server"][NAME]["priority"].clone()
-}
-
 fn wait_until_args_are_reported(cluster: &Cluster, node: &Value) {
     until("the server's arguments", || {
         let view = cluster.json(&["node", "get", str_field(node, "id")]);
@@ -44,7 +39,7 @@ fn a_takeover_keeps_priority_and_arguments_through_upgrade_removal_and_undo() {
     wait_until_args_are_reported(&cluster, node);
     let assert_kept = || {
         assert_eq!(read_args(node), ["-mode", "a b"]);
-        assert_eq!(read_priority(node), 3000);
+        assert_eq!(cluster.loaded_priority(node, NAME), Some(3000));
     };
 
     let output = install_with_replace(&cluster, "1.0.0", Mode::Good);

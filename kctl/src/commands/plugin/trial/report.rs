@@ -14,6 +14,9 @@ use super::log::{self, LogLine};
 use super::staged::Staged;
 use super::verdict;
 
+const NEEDS_REAL_KONG: &str =
+    "the stand-in cannot call a plugin that uses go-pdk; put a real `kong` into PATH";
+
 #[derive(Serialize)]
 pub struct Report {
     pub plugin: String,
@@ -93,7 +96,12 @@ impl Report {
                 report.add_unsent(request, intended);
                 continue;
             };
-            let request_report = RequestReport::new(request, exchange, release, intended);
+            let mut request_report = RequestReport::new(request, exchange, release, intended);
+            if kong.is_stand_in && !release.loaded.package.runtime().is_lua() {
+                for problem in &mut request_report.problems {
+                    NEEDS_REAL_KONG.clone_into(&mut problem.hint);
+                }
+            }
             report.add_problems(&request_report.problems);
             report.warn_of_needs(&exchange.calls);
             report.requests.push(request_report);

@@ -10,6 +10,7 @@ use std::path::Path;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::go::NAME;
+use kctl_tests::local_kong::path_with_kong;
 use kctl_tests::until;
 use serde_json::json;
 
@@ -281,7 +282,11 @@ impl User {
         let source = self.write_source(release);
         let args = ["plugin", "try", &source, key];
         self.command_lines.push(format!("kctl {}", args.join(" ")));
-        self.output += &self.gateway.cluster().kctl(&args).ok();
+        let mut command = self.gateway.cluster().command(&args);
+        if let Ok(kong) = std::env::var("KCTL_TEST_KONG") {
+            command.env("PATH", path_with_kong(&json!({"kong": kong})));
+        }
+        self.output += &KctlOutput::from(command.output().unwrap()).ok();
     }
 
     /// Installs a throwing release while clients send requests, so that the install fails.

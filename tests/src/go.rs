@@ -16,6 +16,7 @@ use std::time::Duration;
 use kctl_shared::word_enum;
 use serde_json::{Value, json};
 
+use crate::clients::Clients;
 use crate::cluster::{kctl_binary, request};
 use crate::kong_nodes::str_field;
 use crate::{skip, until};
@@ -109,6 +110,17 @@ pub fn wait_until_guarded(nodes: &[Value]) {
 /// The status codes of a request without the key and of one with it; 0 without an answer.
 pub fn probe_statuses(node: &Value) -> [u16; 2] {
     ["wrong", "secret"].map(|key| request_with_key(node, key).unwrap_or_default())
+}
+
+/// Starts clients that send a wrong key. Any key makes [`Mode::Panic`] panic.
+pub fn start_clients(nodes: &[Value]) -> Clients {
+    Clients::start_with(nodes, |url| {
+        let proxy = reqwest::Url::parse(url)
+            .ok()?
+            .origin()
+            .ascii_serialization();
+        request_with_key(&json!({"proxy": proxy}), "wrong")
+    })
 }
 
 fn request_with_key(node: &Value, key: &str) -> Option<u16> {

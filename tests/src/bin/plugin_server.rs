@@ -35,7 +35,7 @@ fn main() -> io::Result<()> {
             Err(io::Error::other("run as root"))
         }
         ["-dump"] => print_description(&name, &version),
-        ["-kong-prefix", _] if mode == "nostart" => Err(io::Error::other("cannot start")),
+        ["-kong-prefix", ..] if mode == "nostart" => Err(io::Error::other("cannot start")),
         ["-kong-prefix", directory, ..] => {
             let socket = Path::new(directory).join(format!("{name}.socket"));
             serve(&socket, &mode)

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
-use kctl_tests::go::NAME;
+use kctl_tests::go::{self, NAME};
 use kctl_tests::local_kong::path_with_kong;
 use kctl_tests::until;
 use serde_json::json;
@@ -266,7 +266,7 @@ impl User {
     }
 
     fn assert_rehearsal_fails(&mut self, release: Release, options: &[&str]) {
-        // The plugin in Go throws only for a request with the right key.
+        // The plugin in Go throws only for a request with a key.
         let header = format!("x-key: {}", self.model.config(Route::Busy).unwrap().key);
         let probe = ["--probe", "GET /r", "--probe-header", &header];
         self.install(release, &[options, &probe].concat(), OPERATION_FAILED);
@@ -428,7 +428,10 @@ impl User {
     }
 
     fn start_clients(&self) -> Clients {
-        let clients = Clients::start(self.gateway.proxies());
+        let clients = match self.gateway.setup.language {
+            Language::Lua => Clients::start(self.gateway.proxies()),
+            Language::Go => go::start_clients(self.gateway.proxies()),
+        };
         until("traffic", || {
             (clients.fewest_requests() >= WARM_UP_REQUESTS).then_some(())
         });
@@ -438,7 +441,7 @@ impl User {
     /// Forces a throwing release onto all nodes, waits until `status` reports it, and undoes it.
     fn harm_and_undo(&mut self, release: Release) {
         self.install(release, &["--no-traffic-check"], SUCCESS);
-        let _clients = Clients::start(self.gateway.proxies());
+        let _clients = self.start_clients();
         until("status to name the harm", || {
             let status = self.gateway.status();
             checks::assert_fixes_parse(&status);

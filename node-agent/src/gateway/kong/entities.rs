@@ -77,11 +77,13 @@ impl Entities for Kong {
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
         self.detect_version().await?;
+        self.wait_for_event_broker().await;
         self.entities_api()?.delete(id).await
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
         self.detect_version().await?;
+        self.wait_for_event_broker().await;
         let api = self.entities_api()?;
         match api.put(entity).await {
             // The entity may have been saved under another release, whose schema had more fields.

@@ -2,8 +2,8 @@
 //!
 //! From Kong 3.0, one worker is the *broker*, which passes events on through a socket in the
 //! prefix. In a reload, new workers often connect to the old broker first, which drops their
-//! events. If a Kong without a database gets a configuration then, it reports the new one, but its
-//! workers keep serving the old one.
+//! events. If Kong gets a configuration then, it reports the new one, but its workers may keep
+//! serving the old one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

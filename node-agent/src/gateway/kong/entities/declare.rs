@@ -33,7 +33,6 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
 use crate::gateway::entities::declarative_plugins::{DeclarativePlugins, invalid};
 use crate::gateway::kong::Kong;
-use crate::gateway::process::{ProcessTree, event_broker};
 
 /// The names of the plugins in the declarative file, or why it could not be read.
 type Names = Result<BTreeSet<String>, Failure>;
@@ -236,9 +235,7 @@ impl Configurations for Kong {
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let _change_guard = self.change_lock.lock().await;
-        if let Some(tree) = ProcessTree::of(self.prefix()) {
-            event_broker::wait_until_connected(&tree).await;
-        }
+        self.wait_for_event_broker().await;
         // Remember which entries of the file are kctl's.
         self.record_managed_entries(
             edit.put.iter().filter_map(|entry| entry.id.clone()),

@@ -13,7 +13,7 @@ use super::listings::time_to_load;
 use crate::gateway::conf::kong_env::REBUILD_MARGIN_MS;
 use crate::gateway::installation::resolve::find_handler;
 use crate::gateway::kong::Kong;
-use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::gateway::process::{self, ProcessId, ProcessTree, event_broker};
 use crate::guarded;
 
 /// A worker that has sent many events pauses this long before the next one.
@@ -29,6 +29,13 @@ const MIN_LIMIT: Duration = Duration::from_secs(1);
 const REBUILDS_PER_LOAD: u32 = 10;
 
 impl Kong {
+    /// Comes before every write, because the workers rebuild only if they get its event.
+    pub(super) async fn wait_for_event_broker(&self) {
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
+            event_broker::wait_until_connected(&tree).await;
+        }
+    }
+
     /// Returns at once if this agent has waited since it last posted a configuration.
     pub(super) async fn wait_for_rebuild(&self, text: &str) {
         let is_over = &self.entity_state.is_rebuild_over;

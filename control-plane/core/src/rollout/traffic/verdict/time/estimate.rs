@@ -19,6 +19,8 @@ use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
 /// The lowest of a few readings lies about this many standard deviations below their mean.
 const LOWEST_READING_DEVIATIONS: f64 = 2.0;
+/// If no request ends for this long, whatever stays in flight counts as long-lived.
+const SILENCE_MS: u64 = 1_500;
 
 /// Estimates the latency from `from` on, for display. Returns `None` if the agent cannot measure
 /// it.
@@ -69,7 +71,12 @@ pub(super) fn estimate_long_lived_connections(node: History<'_>) -> f64 {
     let lowest = find_lowest_reading(node, node.until.minus_ms(JUST_BEFORE_MS));
     let standard_deviation = (mean - lowest) / LOWEST_READING_DEVIATIONS;
     let ordinary_requests = standard_deviation.powi(2);
-    lowest.min(mean - ordinary_requests).max(0.0)
+    let estimate = lowest.min(mean - ordinary_requests).max(0.0);
+    if node.last(SILENCE_MS).requests > 0 {
+        return estimate;
+    }
+    // A websocket may have opened after the lowest reading.
+    estimate.max(find_lowest_reading(node, node.until.minus_ms(SILENCE_MS)))
 }
 
 /// Finds the lowest reading from `from` on; 0 if there is none.
@@ -86,4 +93,37 @@ pub(super) fn has_lost_long_lived_connections(node: History<'_>, since: Timestam
     let newest = node.spans().next();
     let has_old_workers = newest.is_some_and(|(_, slice)| slice.has_old_workers);
     !has_old_workers && node.reloads().any(|reload| reload >= since)
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_shared::timeline::{Slice, Timeline};
+
+    use super::*;
+
+    #[test]
+    fn a_websocket_that_opens_after_the_last_request_is_long_lived() {
+        const OPENED_AT: u64 = 8_000;
+        let mut timeline = Timeline::default();
+        for now in (0..=OPENED_AT + 2_000).step_by(500) {
+            let in_flight = u64::from(now > OPENED_AT);
+            let requests = if now > OPENED_AT { 0 } else { 20 };
+            let counts = Counts {
+                requests,
+                readings: 1,
+                in_flight,
+                ..Counts::default()
+            };
+            let slice = Slice {
+                counts,
+                least_in_flight: Some(in_flight),
+                ..Slice::default()
+            };
+            timeline.push(slice, Timestamp(now));
+        }
+
+        let estimate = estimate_long_lived_connections(timeline.ending_at(timeline.until));
+
+        assert!(estimate >= 1.0, "{estimate}");
+    }
 }

@@ -193,7 +193,7 @@ fn a_given_priority_follows_upgrades_files_and_undos() {
         assert_passes(&Script::parse(&format!(
             "postgres cluster {language} few-routes short-requests
              apply install-with-options set-idle-key delete-idle-config undo-config
-             install apply-former undo undo-to-first"
+             apply-former install undo undo-to-first"
         )));
     }
 }

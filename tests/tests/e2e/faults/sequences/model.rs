@@ -336,6 +336,8 @@ impl Model {
         if self.oldest_file.is_none() {
             self.oldest_file = Some(file.clone());
         }
+        // A file cannot state a priority, so the plugin keeps the given one.
+        file.release.priority = self.release().and_then(|installed| installed.priority);
         self.install(file.release);
         // A file without the field leaves the remembered value of `extra` in place.
         if !file.release.has_extra {

@@ -23,7 +23,7 @@ const MAY_BE_NIL: [&str; 8] = [
     "_TEST",
 ];
 
-/// Nobody means a global by these names, even after testing for it.
+/// The linter reports these usual names of locals even if the code tests for them first.
 const USUAL_LOCALS: [&str; 8] = [
     "err", "ok", "res", "body", "token", "conf", "config", "self",
 ];

@@ -19,7 +19,7 @@ use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
 /// The lowest of a few readings lies about this many standard deviations below their mean.
 const LOWEST_READING_DEVIATIONS: f64 = 2.0;
-/// If no request ends for this long, whatever stays in flight counts as long-lived.
+/// If no request ends for this long, the requests in flight count as long-lived.
 const SILENCE_MS: u64 = 1_500;
 
 /// Estimates the latency from `from` on, for display. Returns `None` if the agent cannot measure

@@ -12,7 +12,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Grant, Placement, ReleaseRef};
 
 use crate::gateway::Preflight;
-use crate::gateway::WantedPlugins;
+use crate::wanted::WantedPlugins;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {

@@ -23,12 +23,10 @@ mod rehearsal;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use kctl_net::blob::Blob;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
@@ -43,14 +41,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::action::Action;
+use crate::artifact_source::ArtifactSource;
 use crate::boot_gate::fallback;
-use crate::gateway::{Gateway, KongObservation, WantedPlugins};
+use crate::gateway::{Gateway, KongObservation};
 use crate::ledger::Ledger;
 use crate::packages::{LinkTargets, Packages};
 use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use crate::repairs::Repairs;
 use crate::status;
 use crate::traffic::Monitor;
+use crate::wanted::WantedPlugins;
 pub use drain::Balancer;
 use proof_cache::ProofCache;
 
@@ -66,16 +66,6 @@ const OLD_WORKER_POLL: RangeInclusive<Duration> =
 /// The pause between two checks for old workers is the time since the last action divided by this.
 /// So the checks are frequent right after a reload, when most old workers end.
 const OLD_WORKER_POLL_DIVISOR: u32 = 50;
-
-/// Where artifacts come from.
-#[async_trait]
-pub trait ArtifactSource: Send + Sync {
-    /// Fetches the artifact with this digest. A large one is spooled to the directory `temporary`.
-    ///
-    /// # Errors
-    /// Any reason why the fetch failed; the agent retries it.
-    async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault>;
-}
 
 /// An observation of Kong, which the next turn may reuse if no action has touched Kong meanwhile.
 struct TimedObservation {

@@ -17,7 +17,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::gateway::{Preflight, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::RehearsalReport;
@@ -25,6 +24,9 @@ use kctl_shared::rehearsal_text::describe_failure;
 use kctl_shared::spec::{Failure, Grant, PreflightCheck, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
+
+use crate::gateway::Preflight;
+use crate::wanted::WantedPlugins;
 
 /// The pause before the first retry. It doubles with every further one.
 const MIN_PAUSE_MS: u64 = 500;

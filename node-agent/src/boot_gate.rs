@@ -40,12 +40,14 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 
 use crate::config::{Config, parse_duration};
+use crate::gateway::environment::Variables;
 use crate::gateway::kong::{Kong, Limits, LoadVerdict};
-use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::{stale_sockets, start_environment};
-use crate::gateway::{KongObservation, Runtime as _, WantedPlugins};
-use crate::ledger::{Ledger, LedgerState};
+use crate::gateway::{KongObservation, Runtime as _};
+use crate::ledger::Ledger;
+use crate::ledger_state::LedgerState;
 use crate::packages::{LinkTargets, Packages};
+use crate::wanted::WantedPlugins;
 use fallback::Fallback;
 use files::Files;
 pub use obstacle::Obstacle;
@@ -411,7 +413,10 @@ fn choose_plugins(
     let plan = match (spec, options.next_step) {
         (Some(spec), NextStep::Exits) => plan::plan(spec, record, &conf_plugins),
         (Some(spec), NextStep::StartsKong) => plan::for_container(spec, record),
-        (None, _) => plan::without_spec(record, options.fallback.as_ref(), options.best_effort),
+        (None, _) => {
+            let releases = options.fallback.as_ref().map(|fallback| &fallback.releases);
+            plan::without_spec(record, releases, options.best_effort)
+        }
     };
     for note in &plan.notes {
         tracing::warn!("{note}");

@@ -13,13 +13,14 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::signature;
 use serde::{Deserialize, Deserializer};
 
+use crate::gateway::Preflight;
+use crate::gateway::admin_api::Credentials;
+use crate::gateway::config::{Apply, KongConfig};
+use crate::gateway::environment::Variables;
 use crate::gateway::installation::locate;
-use crate::gateway::kong::{Apply, KongConfig};
-use crate::gateway::{Credentials, Preflight};
 use crate::hooks::Hooks;
 use crate::reconcile::AgentPolicy;
 use crate::relocation;
-use crate::servers::Variables;
 
 /// The default of [`KongSection::reload_interval_ms`].
 const RELOAD_INTERVAL_MS: u64 = 1000;

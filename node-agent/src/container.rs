@@ -43,8 +43,8 @@ use rustix::process::Signal;
 
 use crate::boot_gate::{self, BootGateOptions, BootOutcome, NextStep};
 use crate::config::{Config, parse_duration};
-use crate::gateway::kong::KongConfig;
-use crate::gateway::process::start_environment::Variables;
+use crate::gateway::config::KongConfig;
+use crate::gateway::environment::Variables;
 use crate::gateway::process::supervised::Stream;
 use crate::gateway::process::{self, ProcessTree};
 use crate::goodbye::{self, Ending};

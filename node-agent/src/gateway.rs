@@ -26,7 +26,9 @@
 pub mod adapter_state;
 pub mod admin_api;
 pub mod conf;
+pub mod config;
 pub(crate) mod entities;
+pub mod environment;
 pub mod identity;
 pub mod installation;
 pub mod kong;
@@ -60,11 +62,7 @@ use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::BlindSpots;
 use tokio_util::sync::CancellationToken;
 
-pub use crate::wanted::WantedPlugins;
-pub use admin_api::Credentials;
-pub(crate) use installation::resolve::extras_list_path;
-pub use logs::error_log::Crash;
-pub use logs::uncaught::UncaughtError;
+use crate::wanted::WantedPlugins;
 
 /// Name, for messages, of a declarative configuration that is in no file.
 pub(crate) const POSTED_CONFIG_NAME: &str =
@@ -226,6 +224,28 @@ pub struct Answers {
 
 /// The routes of each change, or why they are unknown, by the keys of [`RouteWatches`].
 pub type RouteSets = BTreeMap<String, Result<Arc<RouteSet>, String>>;
+
+/// An error of a plugin, with its place in the plugin's code and without data of the request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UncaughtError {
+    /// The process that logged it.
+    pub pid: i32,
+    /// Empty for a timer of Kong 3 that fails outside the files of any plugin: its entry has no
+    /// stack.
+    pub plugin: String,
+    /// Empty if Lua named no file.
+    pub file: String,
+    pub line: u32,
+    pub message: String,
+}
+
+/// A worker that ended abnormally.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Crash {
+    pub pid: i32,
+    /// Such as `on signal 11`.
+    pub cause: String,
+}
 
 /// An exit of the server of a release in Go.
 #[derive(Clone, Debug)]

@@ -19,13 +19,11 @@ mod tests;
 pub(crate) mod tree;
 
 use std::fs::{File, Metadata};
-use std::io::{self, Read as _};
-use std::os::fd::AsRawFd;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use rustix::fs::{Mode, OFlags};
-
+use crate::regular_file::read_all;
 use crate::rights::Rights;
 pub use place::{Exposure, Place};
 
@@ -85,33 +83,4 @@ pub fn find_other_owner(path: &Path) -> Option<Rights> {
 
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     one.dev() == other.dev() && one.ino() == other.ino()
-}
-
-pub(crate) fn read_all(mut file: &File) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// Opens `path` for reading if it is a regular file.
-pub(crate) fn open_regular(path: &Path, flags: OFlags) -> io::Result<File> {
-    // `O_PATH` gives a handle to check without opening the file, so a pipe cannot block here.
-    let handle = File::from(rustix::fs::open(
-        path,
-        flags | OFlags::PATH | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?);
-    match handle.metadata()? {
-        metadata if metadata.is_file() => File::open(path_of(&handle)),
-        metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-        _ => Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "not a regular file",
-        )),
-    }
-}
-
-/// A path that leads to an open file, even if others have renamed it.
-fn path_of(handle: &impl AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
 }

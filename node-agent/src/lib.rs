@@ -22,15 +22,18 @@
 
 pub mod action;
 pub mod agent;
+pub mod artifact_source;
 pub mod attempts;
 mod blocking;
 pub mod boot_gate;
 pub mod certificates;
 pub mod config;
+pub mod config_task;
 pub mod container;
 pub mod directory_lock;
 pub mod durable;
 pub mod entities;
+pub mod entity_task;
 pub mod entry;
 pub mod gateway;
 pub mod goodbye;
@@ -38,11 +41,13 @@ pub mod guarded;
 pub mod hooks;
 pub mod leader;
 pub mod ledger;
+pub mod ledger_state;
 pub mod members;
 pub mod next_start;
 pub mod packages;
 mod process_group;
 pub mod reconcile;
+mod regular_file;
 pub mod relocation;
 mod repairs;
 pub mod rights;
@@ -53,7 +58,7 @@ pub mod takeovers;
 #[cfg(test)]
 mod test_spec;
 pub mod traffic;
-mod wanted;
+pub mod wanted;
 
 use kctl_net::daemon::Daemon;
 

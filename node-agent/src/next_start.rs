@@ -14,7 +14,7 @@ use kctl_shared::spec::{Grant, NodeSpec, PluginSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::Attempts;
-use crate::gateway::WantedPlugins;
+use crate::wanted::WantedPlugins;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextStart {

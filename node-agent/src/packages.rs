@@ -21,26 +21,24 @@
 //! covers all of them, and they come before any other copy on the path.
 
 mod discovered;
-mod disk;
+pub(crate) mod disk;
 mod integrity;
 mod link_dir;
 mod luarocks;
 mod path_method;
 mod remove;
-mod slot;
+pub mod slot;
 mod stage;
 mod tree;
 mod work_dir;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
@@ -52,12 +50,10 @@ use crate::config::Config;
 use crate::relocation;
 use crate::wanted::WantedPlugins;
 pub(crate) use discovered::build_go_artifact;
-pub(crate) use disk::io_failure;
-use disk::make_dirs;
+use disk::{io_failure, make_dirs};
 pub use link_dir::LinkTargets;
 use luarocks::Luarocks;
-pub use slot::read_extras;
-use slot::{Note, TREE_LUA_DIR, modules_dir, slot_path};
+use slot::{Note, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
 use tree::RockTree;
 
 /// The plugin files of a node. Clones share their caches.
@@ -71,17 +67,6 @@ pub struct Packages {
     notices: Arc<Mutex<BTreeMap<PluginName, Failure>>>,
     integrity_cache: Arc<Mutex<integrity::IntegrityCache>>,
     discovery_cache: Arc<Mutex<discovered::DiscoveryCache>>,
-}
-
-/// The plugin's own directory of a release with the method `store`.
-pub(crate) fn stored_dir(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> PathBuf {
-    Packages::read_only(lua_dir).staged_dir(
-        plugin,
-        &Placement {
-            digest,
-            method: Method::Store,
-        },
-    )
 }
 
 impl Packages {

@@ -48,9 +48,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
 use crate::attempts::Attempts;
-use crate::gateway::{KongObservation, Preflight, WantedPlugins};
+use crate::gateway::{KongObservation, Preflight};
 use crate::next_start::NextStart;
 use crate::takeovers::Takeovers;
+use crate::wanted::WantedPlugins;
 use companions::Choice;
 pub use companions::Conflicts;
 use planner::{NextStep, PluginPlanner};
@@ -95,7 +96,7 @@ pub struct NodeObservation {
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
     /// Plugins to leave unchanged because the cluster was restored from a backup; see
-    /// [`crate::ledger::LedgerState::held`]. Unrelated to `NodeSpec::hold`, which a user sets.
+    /// [`crate::ledger_state::LedgerState::held`]. Unrelated to `NodeSpec::hold`, which a user sets.
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Why the agent no longer reloads Kong to repair it.
     pub repairs_stopped: Option<Failure>,

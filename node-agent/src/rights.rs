@@ -20,7 +20,7 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use crate::guarded;
+use crate::regular_file;
 pub(crate) use accounts::find_group;
 
 /// The credentials against which the kernel checks a process's access.
@@ -122,13 +122,13 @@ impl Rights {
     /// # Errors
     /// Those of `open`; `InvalidInput` for another kind of file.
     pub fn open(&self, path: &Path) -> io::Result<File> {
-        self.act(|| guarded::open_regular(path, OFlags::empty()))
+        self.act(|| regular_file::open_regular(path, OFlags::empty()))
     }
 
     /// # Errors
     /// As [`Self::open`].
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        guarded::read_all(&self.open(path)?)
+        regular_file::read_all(&self.open(path)?)
     }
 
     /// Whether the file exists, or may exist, but this user may not read it.

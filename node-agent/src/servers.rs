@@ -26,7 +26,7 @@ pub mod keeper;
 mod keeper_copy;
 mod output;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
@@ -43,8 +43,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory_lock::lock_with_timeout;
 use crate::durable::{make_directories, read_json, sync_directory};
+use crate::gateway::environment::Variables;
 use crate::guarded;
-use crate::packages;
+use crate::packages::{disk, slot};
 use crate::rights::Rights;
 pub use clients::Clients;
 pub use control::START_TIMEOUT;
@@ -64,8 +65,6 @@ const MAX_SOCKET_PATH_BYTES: usize = 107;
 /// restarts the command when it ends. Its output is closed, because an old worker that still reads
 /// the output would live for another ten seconds.
 pub(crate) const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
-
-pub type Variables = BTreeMap<String, String>;
 
 /// The user of Kong's workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,7 +215,7 @@ impl Server {
 
     /// The directory with the files of the release.
     pub fn files(&self) -> PathBuf {
-        packages::stored_dir(&self.lua_dir, &self.plugin, self.digest)
+        slot::stored_dir(&self.lua_dir, &self.plugin, self.digest)
     }
 
     /// The executable for this machine's architecture, which the release may lack.
@@ -329,7 +328,7 @@ impl Server {
             return Ok(());
         }
         self.write_home(user, variables, prefix)
-            .map_err(|error| packages::io_failure("cannot set up", &self.home(), &error))
+            .map_err(|error| disk::io_failure("cannot set up", &self.home(), &error))
     }
 
     fn ensure_can_run(&self) -> Result<(), Failure> {
@@ -421,8 +420,7 @@ pub fn remove(home: &Path) -> Result<(), Failure> {
     if let Some(server) = Server::load(home) {
         server.stop();
     }
-    fs::remove_dir_all(home)
-        .map_err(|error| packages::io_failure("cannot delete", home, &error))?;
+    fs::remove_dir_all(home).map_err(|error| disk::io_failure("cannot delete", home, &error))?;
     // Delete the directory of all homes too. This fails while it has other homes.
     let _others_remain = home.parent().map(fs::remove_dir);
     Ok(())

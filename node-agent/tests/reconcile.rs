@@ -22,9 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_node_agent::action::Action;
 use kctl_node_agent::attempts::Attempts;
-use kctl_node_agent::gateway::{Preflight, WantedPlugins};
+use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::reconcile::rehearsals::must_cancel;
 use kctl_node_agent::reconcile::{AgentPolicy, DrainState, NodeObservation, reconcile};
+use kctl_node_agent::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;

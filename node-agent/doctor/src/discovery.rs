@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_node_agent::config::KongSection;
-use kctl_node_agent::gateway::Credentials;
+use kctl_node_agent::gateway::admin_api::Credentials;
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
 use kctl_node_agent::gateway::installation::locate;

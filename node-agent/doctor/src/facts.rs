@@ -11,12 +11,10 @@ use std::path::PathBuf;
 use kctl_conf_editor::dialect::{Dialect, ReloadMethod};
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_node_agent::gateway::Crash;
 use kctl_node_agent::gateway::admin_api::{Readiness, Root};
-use kctl_node_agent::gateway::conf::effective;
 use kctl_node_agent::gateway::logs::access_log::{ChosenLog, NoLog};
-use kctl_node_agent::gateway::logs::uncaught::UncaughtError;
 use kctl_node_agent::gateway::process::plugin_servers::Outage;
+use kctl_node_agent::gateway::{Crash, UncaughtError, environment};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -408,7 +406,7 @@ impl Facts {
     /// Where one setting is, for messages.
     pub fn setting(&self, key: &str) -> String {
         let line = format!("`{key}` in {}", self.conf_path.display());
-        let variable = effective::variable(key);
+        let variable = environment::variable(key);
         match self.conf_source {
             ConfSource::File => line,
             ConfSource::Both => format!("{variable} if that is set, else {line}"),
@@ -421,7 +419,7 @@ impl Facts {
         let how = match self.conf_source {
             ConfSource::File => format!("write `{key} = {value}` in {}", self.conf_path.display()),
             ConfSource::Both | ConfSource::Environment => {
-                format!("set {}='{value}'", effective::variable(key))
+                format!("set {}='{value}'", environment::variable(key))
             }
         };
         self.then_load(&how)

@@ -6,7 +6,7 @@
 
 pub(crate) mod cure;
 
-use kctl_node_agent::gateway::conf::effective::variable;
+use kctl_node_agent::gateway::environment::variable;
 use kctl_node_agent::gateway::logs::access_log::{ChosenLog, NoLog};
 use kctl_shared::blind_spots;
 use kctl_shared::codes::Code;

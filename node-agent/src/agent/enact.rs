@@ -27,11 +27,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::{Agent, IDLE_INTERVAL, is_transient, send_if_changed};
-use crate::gateway::{EnactError, Intent, WantedPlugins};
-use crate::ledger::LedgerState;
+use crate::gateway::{EnactError, Intent};
+use crate::ledger_state::LedgerState;
 use crate::packages::LinkTargets;
 use crate::reconcile::{NodeObservation, purpose};
 use crate::status;
+use crate::wanted::WantedPlugins;
 
 /// How long a proof may go on although its change is no longer wanted.
 const PROOF_GRACE_PERIOD: Duration = Duration::from_secs(2);

@@ -18,10 +18,11 @@ use super::{Agent, is_transient};
 use crate::action::join_names;
 use crate::attempts::Attempts;
 use crate::gateway::scratch::preflight;
-use crate::gateway::{ConfigCheck, ConfigChecks, Preflight, WantedPlugins};
+use crate::gateway::{ConfigCheck, ConfigChecks, Preflight};
 use crate::packages::LinkTargets;
 use crate::reconcile::rehearsals::{self, Rehearsals};
 use crate::reconcile::{NodeObservation, purpose};
+use crate::wanted::WantedPlugins;
 
 impl Agent {
     /// Tests `wanted`, which changes `plugins`, and records the outcome.

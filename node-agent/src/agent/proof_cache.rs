@@ -6,7 +6,8 @@
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::{KongObservation, Runtime, WantedPlugins};
+use crate::gateway::{KongObservation, Runtime};
+use crate::wanted::WantedPlugins;
 
 #[derive(Default)]
 pub(super) struct ProofCache {

@@ -5,9 +5,10 @@ use kctl_shared::spec::{Failure, NodeSpec, PreflightCheck};
 use tokio_util::sync::CancellationToken;
 
 use super::Agent;
-use crate::gateway::{ConfigChecks, Preflight, Rehearsal, WantedPlugins};
+use crate::gateway::{ConfigChecks, Preflight, Rehearsal};
 use crate::reconcile::NodeObservation;
 use crate::reconcile::rehearsals::{Rehearsals, must_cancel};
+use crate::wanted::WantedPlugins;
 
 impl Agent {
     /// Tests `wanted`, and adds the reports to `rehearsals`. Returns `None` if it was cancelled.

@@ -19,8 +19,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef, Runtime, SignaturePolicy};
 
-use crate::agent::ArtifactSource;
-use crate::ledger::LedgerState;
+use crate::artifact_source::ArtifactSource;
+use crate::ledger_state::LedgerState;
 use crate::packages::build_go_artifact;
 
 #[derive(Clone, Debug, Default)]

@@ -10,10 +10,10 @@ use kctl_shared::spec::{ReleaseRef, SignaturePolicy};
 use tokio::time::Instant;
 
 use super::BootGateOptions;
-use crate::agent::ArtifactSource;
+use crate::artifact_source::ArtifactSource;
 use crate::config::Config;
-use crate::gateway::WantedPlugins;
 use crate::packages::Packages;
+use crate::wanted::WantedPlugins;
 
 /// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts
 /// together.

@@ -7,11 +7,13 @@
 //! setting, and `unlisted` ones are removed from it.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::spec::NodeSpec;
+use std::collections::BTreeMap;
 
-use super::fallback::Fallback;
-use crate::gateway::WantedPlugins;
-use crate::ledger::LedgerState;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{NodeSpec, ReleaseRef};
+
+use crate::ledger_state::LedgerState;
+use crate::wanted::WantedPlugins;
 
 /// The plugins to start with. The caller still has to link their files.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -114,12 +116,10 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
 /// newer.
 pub fn without_spec(
     record: &LedgerState,
-    fallback: Option<&Fallback>,
+    fallback: Option<&BTreeMap<PluginName, ReleaseRef>>,
     best_effort: bool,
 ) -> BootPlan {
-    let mut listed = fallback
-        .map(|fallback| fallback.releases.clone())
-        .unwrap_or_default();
+    let mut listed = fallback.cloned().unwrap_or_default();
     let last_start_used_fallback = record.fallback.as_ref() == Some(&record.proven.listed);
     let is_last_start_superseded = fallback.is_some() && last_start_used_fallback;
     if best_effort && !is_last_start_superseded {
@@ -139,8 +139,7 @@ mod tests {
     use super::*;
     use kctl_shared::codes::Code;
     use kctl_shared::digest::Digest;
-    use kctl_shared::name::PluginName;
-    use kctl_shared::spec::{Failure, Grant, PluginSpec, ReleaseRef};
+    use kctl_shared::spec::{Failure, Grant, PluginSpec};
 
     fn name(name: &str) -> PluginName {
         PluginName::parse(name).unwrap()

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::unregistered;
-use crate::agent::ArtifactSource;
+use crate::artifact_source::ArtifactSource;
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::directory_lock::DirectoryLock;

@@ -22,11 +22,10 @@ use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::NodeSpec;
 use tokio::time::Instant;
 
-use crate::agent::ArtifactSource;
+use crate::artifact_source::ArtifactSource;
 use crate::certificates::{self, Certificates};
 use crate::config::Config;
-use crate::leader;
-use crate::leader::connect;
+use crate::leader::{self, connect};
 use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::session::Identity;

@@ -6,10 +6,9 @@
 //! run/     written anew at every start: kong.conf, agent.toml, copies of Kong's output
 //! ```
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kctl_conf_editor::kong_conf::is_usable_lua_dir;
 use kctl_net::tls::write_private;
@@ -20,7 +19,7 @@ use rustix::fs::Access;
 use super::install;
 use crate::directory_lock::DirectoryLock;
 use crate::durable::make_directories;
-use crate::gateway::process::start_environment::Variables;
+use crate::gateway::environment::Variables;
 use crate::gateway::process::supervised::Stream;
 
 const HINT: &str = "set KCTL_DIR to a writable directory that only this container uses";

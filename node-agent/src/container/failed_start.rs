@@ -13,13 +13,13 @@ use kctl_shared::proto::agent as pb;
 
 use crate::boot_gate::{BootOutcome, unregistered};
 use crate::config::Config;
-use crate::gateway::WantedPlugins;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::gateway::identity::Identity;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::entry;
 use crate::gateway::logs::kong_messages::{self, quote};
 use crate::gateway::logs::subject::find_plugin_name;
+use crate::wanted::WantedPlugins;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
 const MISSING_PLUGIN_PHRASES: [&str; 2] = [

@@ -18,7 +18,7 @@ use kctl_shared::fault::Fault;
 
 use super::invocation::ENTRYPOINTS;
 use crate::durable::make_directories;
-use crate::gateway::process::start_environment::Variables;
+use crate::gateway::environment::Variables;
 
 /// Names a file that bash runs before every script.
 pub const BASH_ENV: &str = "BASH_ENV";

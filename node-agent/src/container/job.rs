@@ -19,9 +19,9 @@ use super::{output, supervisor};
 use crate::config::Config;
 use crate::gateway::kong::{Kong, Limits, LoadVerdict};
 use crate::gateway::logs::subject::find_plugin_name;
-use crate::gateway::process::start_environment;
 use crate::gateway::process::supervised::Stream;
-use crate::gateway::{WantedPlugins, process};
+use crate::gateway::process::{self, start_environment};
+use crate::wanted::WantedPlugins;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A message about a plugin that comes this long after the first one is from another attempt.

@@ -18,9 +18,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
 
 use crate::boot_gate::to_fault;
-use crate::gateway::conf::effective;
+use crate::gateway::environment::{self, Variables};
 use crate::gateway::installation::locate;
-use crate::gateway::process::start_environment::Variables;
 
 const HEADER: &[u8] =
     b"# Written by `kctl node-agent run` at every start, from kong.conf and KONG_... variables.\n";
@@ -51,7 +50,7 @@ impl KongSettings {
         for name in EDITED
             .into_iter()
             .chain(["prefix"])
-            .map(effective::variable)
+            .map(environment::variable)
         {
             if let Some(value) = super::settings::value_or_file(&variables, &name)? {
                 variables.insert(name, value);
@@ -69,7 +68,7 @@ impl KongSettings {
         // The variables of these settings count as moved even if they are not set.
         let mut moved = BTreeSet::new();
         for key in EDITED {
-            let name = effective::variable(key);
+            let name = environment::variable(key);
             moved.insert(format!("{name}_FILE"));
             moved.insert(name);
         }
@@ -103,7 +102,7 @@ impl KongSettings {
     /// The value of the variable for the setting `key`, unless it is empty.
     pub fn variable(&self, key: &str) -> Option<String> {
         self.variables
-            .get(&effective::variable(key))
+            .get(&environment::variable(key))
             .filter(|value| !value.is_empty())
             .cloned()
     }
@@ -144,11 +143,11 @@ impl KongSettings {
 
         let mut variables = Vec::new();
         for key in keys {
-            variables.push((effective::variable(&key), edited.get(&key)));
+            variables.push((environment::variable(&key), edited.get(&key)));
         }
         // Unset `KONG_…_FILE`, because the values above include the content of these files.
         for key in EDITED {
-            variables.push((format!("{}_FILE", effective::variable(key)), None));
+            variables.push((format!("{}_FILE", environment::variable(key)), None));
         }
         Ok(variables)
     }

@@ -21,8 +21,8 @@ use super::directory::Directory;
 use super::invocation::Invocation;
 use crate::boot_gate::fallback::Fallback;
 use crate::config::{self, Config};
+use crate::gateway::environment::Variables;
 use crate::gateway::installation::locate;
-use crate::gateway::process::start_environment::Variables;
 
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 /// How long the boot gate waits for a member.

@@ -15,9 +15,8 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -26,11 +25,11 @@ use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::WantedPlugins;
 use super::logs::error_log::{ErrorLog, LogMark};
 use super::process::{self, ProcessId, ProcessTree};
 use crate::durable::{Replacement, replace, replace_all};
 use crate::guarded;
+use crate::wanted::WantedPlugins;
 
 /// The time recorded for the configuration that a master already had when the agent found it.
 const BEFORE_ANY_RELOAD: u64 = 0;

@@ -14,8 +14,8 @@ use kctl_net::tls::write_private;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::kong::KongConfig;
-use super::process::start_environment::Variables;
+use super::config::KongConfig;
+use super::environment::Variables;
 use super::process::unit::Unit;
 use super::process::{self, ProcessId, ProcessTree, supervised};
 use crate::durable::read_json;

@@ -18,7 +18,6 @@ mod entities;
 mod runtime;
 mod traffic;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -28,7 +27,6 @@ use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::kong_conf::ManagedLuaPath;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::DroppedValues;
-use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -41,52 +39,18 @@ use self::entities::{declare, detach, memory_only};
 use self::runtime::{dialect, servers, upgrade, users_servers};
 use self::traffic::gauges;
 use super::adapter_state::AdapterStateFile;
-use super::admin_api::{Credentials, LastOutage};
+use super::admin_api::LastOutage;
 use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_env::KongEnv;
 use super::conf::targets::KnownTargets;
+use super::config::{Apply, KongConfig};
 use super::entities::config_cache::ConfigCache;
 use super::identity::{Identity, IdentityCache};
 use super::installation::cli::Cli;
 use super::installation::{self, locate};
 use super::process::{self, ProcessTree, supervised, working_directory};
-use super::scratch::preflight;
-use super::{Preflight, scratch};
-use crate::servers::Variables;
-
-/// Where a node's Kong is. All paths are absolute.
-#[derive(Clone, Debug)]
-pub struct KongConfig {
-    pub bin: PathBuf,
-    pub conf: PathBuf,
-    pub prefix: PathBuf,
-    /// The custom nginx template, where Kong's start command does not show it.
-    pub nginx_conf: Option<PathBuf>,
-    pub state_dir: PathBuf,
-    /// Holds `gen/<link directory>`.
-    pub lua_dir: PathBuf,
-    /// The previous `lua_dir`, if the agent has moved away from one. See [`crate::relocation`].
-    pub former_lua_dir: Option<PathBuf>,
-    /// This process starts Kong, so Kong has its user and variables.
-    pub starts_kong: bool,
-    pub preflight: Preflight,
-    pub apply: Apply,
-    pub credentials: Credentials,
-    /// Variables for the servers of plugins in Go.
-    pub server_env: BTreeMap<PluginName, Variables>,
-}
-
-/// How Kong loads a changed list of plugins. Kong before 0.11 is always restarted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Apply {
-    /// `kong prepare` and a reload: no request is lost.
-    #[default]
-    Reload,
-    /// `kong restart`: the node serves no requests for a moment.
-    Restart,
-}
+use super::scratch::{self, preflight};
 
 /// Limits on time and memory.
 #[derive(Clone, Copy, Debug)]

@@ -18,12 +18,11 @@ pub mod seal;
 pub(crate) mod secret;
 mod settings;
 
-use std::fs;
-use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
@@ -32,10 +31,11 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use sha2::{Digest as _, Sha256};
 
 use self::directory::PrivateDirectory;
-use super::conf::effective::{self, Environment};
 use super::conf::rendered;
+use super::environment::Environment;
 use super::installation::cli::{Cli, CommandOutput};
 use super::process::{self, ProcessTree, signal};
+use crate::gateway::environment;
 use crate::rights::Rights;
 
 /// A killed process ends only after its current system call.
@@ -178,7 +178,7 @@ impl Scratch {
         let scratch_lmdb = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
         if node_lmdb.is_some() {
-            environment.insert(effective::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
+            environment.insert(environment::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
         }
 
         let file = self.write("kong.conf", conf)?;
@@ -239,7 +239,7 @@ impl Drop for Scratch {
 
 /// The node's LMDB path, if it is absolute. A relative one stays inside the scratch prefix.
 fn find_absolute_lmdb_path(cli: &Cli, conf: &[u8], environment: &Environment) -> Option<String> {
-    let variable = effective::variable(LMDB_PATH_KEY);
+    let variable = environment::variable(LMDB_PATH_KEY);
     let path = match environment.get(&variable).or(cli.variables.get(&variable)) {
         Some(path) => path.clone(),
         None => KongConf::parse(conf).ok()?.get(LMDB_PATH_KEY)?,

@@ -24,7 +24,8 @@ use std::{fmt, io};
 use rustix::fs::{CWD, Mode, OFlags, openat, readlinkat};
 use rustix::io::Errno;
 
-use super::{is_same_file, open_regular, path_of, read_all};
+use super::is_same_file;
+use crate::regular_file::{open_regular, path_of, read_all};
 use crate::rights::Rights;
 
 /// The most links that one walk follows. This is the kernel's limit.

@@ -7,8 +7,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::{Place, read_all};
+use super::Place;
 use crate::durable::{make_directories, sync_directory, write_new};
+use crate::regular_file::read_all;
 use crate::rights::Rights;
 
 /// No release is deeper, because its paths have at most 255 bytes.

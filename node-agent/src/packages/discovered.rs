@@ -18,11 +18,12 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
 
+use super::disk::io_failure;
 use super::integrity::hash_metadata;
-use super::{Packages, io_failure, path_method};
+use super::{Packages, path_method};
 use crate::gateway::KongObservation;
 use crate::guarded;
-use crate::ledger::LedgerState;
+use crate::ledger_state::LedgerState;
 
 /// Saves hashing the files of each discovered plugin on every turn of the agent's loop.
 pub(super) type DiscoveryCache = BTreeMap<PluginName, CachedDigest>;

@@ -16,9 +16,8 @@
 //! path.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kctl_package::hash_tree;
 use kctl_shared::codes::Code;
@@ -28,11 +27,10 @@ use kctl_shared::spec::{Failure, Placement};
 
 use super::Packages;
 use super::disk::{io_failure, make_dirs, sync_dirs, write_new};
-use crate::durable;
-use crate::gateway::extras_list_path;
-use crate::guarded;
+use crate::gateway::installation::resolve::extras_list_path;
 use crate::reconcile::Conflicts;
 use crate::wanted::WantedPlugins;
+use crate::{durable, guarded};
 
 /// The way up from the link `gen/N/<path>` to `lua_dir`, such as `../../..` for `resty/a.lua`.
 /// Links are relative so that they still work if `lua_dir` is mounted elsewhere.

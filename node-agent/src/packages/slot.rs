@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Placement;
@@ -100,6 +101,18 @@ pub(super) fn modules_dir(method: &Method) -> &'static str {
         Method::Luarocks { tree: None, .. } => TREE_LUA_DIR,
         _ => "",
     }
+}
+
+/// The plugin's own directory of a release with the method `store`.
+pub(crate) fn stored_dir(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> PathBuf {
+    let placement = Placement {
+        digest,
+        method: Method::Store,
+    };
+    lua_dir
+        .join(slot_path(plugin, &placement))
+        .join("kong/plugins")
+        .join(plugin.as_str())
 }
 
 /// All placements, according to the names and notes of slots. Does not check the files.

@@ -10,7 +10,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{NodeSpec, Placement, PluginSpec, ReleaseRef};
 
 use super::NodeObservation;
-use crate::gateway::WantedPlugins;
+use crate::wanted::WantedPlugins;
 
 /// Pairs of stored releases that bring one module with different content, in both orders.
 pub type Conflicts = BTreeSet<[(PluginName, Placement); 2]>;

@@ -30,7 +30,8 @@ use super::companions::{self, Choice};
 use super::{NodeObservation, dropped_from_conf, is_down_with_proven_conf, preflight_level};
 use crate::action::Action;
 use crate::attempts::Attempts;
-use crate::gateway::{Preflight, WantedPlugins};
+use crate::gateway::Preflight;
+use crate::wanted::WantedPlugins;
 
 /// The next step for one plugin.
 pub(super) enum NextStep {

@@ -10,7 +10,8 @@ use kctl_shared::spec::{Grant, KongState};
 use super::NodeObservation;
 use crate::action::Action;
 use crate::attempts::Attempts;
-use crate::gateway::{Preflight, WantedPlugins};
+use crate::gateway::Preflight;
+use crate::wanted::WantedPlugins;
 
 /// A preflight before merging.
 struct SinglePreflight {

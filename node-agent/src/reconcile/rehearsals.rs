@@ -14,7 +14,7 @@ use kctl_shared::spec::{Grant, KongState, NodeSpec, ReleaseRef};
 use super::NodeObservation;
 use super::planner::PluginPlanner;
 use crate::action::Action;
-use crate::gateway::WantedPlugins;
+use crate::wanted::WantedPlugins;
 
 /// The rehearsals of one preflight.
 #[derive(Debug, Default)]

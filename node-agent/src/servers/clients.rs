@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Server, replace};
 use crate::durable::read_json;
 use crate::gateway::process::{ProcessId, ProcessTree};
-use crate::packages;
+use crate::packages::disk;
 
 const FILE: &str = "workers.json";
 
@@ -82,6 +82,6 @@ impl Server {
         replace(&path, 0o644, |file| {
             file.write_all(&serde_json::to_vec(clients)?)
         })
-        .map_err(|error| packages::io_failure("cannot write", &path, &error))
+        .map_err(|error| disk::io_failure("cannot write", &path, &error))
     }
 }

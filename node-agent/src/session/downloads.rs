@@ -16,9 +16,8 @@ use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::agent::ArtifactSource;
-use crate::leader;
-use crate::leader::CurrentMember;
+use crate::artifact_source::ArtifactSource;
+use crate::leader::{self, CurrentMember};
 
 /// How long a download may stall. It is long because the member may serve thousands of agents at
 /// once.

@@ -152,7 +152,7 @@ impl Workers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::logs::error_log::Crash;
+    use crate::gateway::Crash;
 
     fn sample(serving: i32, crashed: Option<i32>) -> TrafficSample {
         let crashes = Vec::from_iter(crashed.map(|pid| Crash {

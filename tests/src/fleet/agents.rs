@@ -13,7 +13,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use kctl_net::network::{Dialer, Tcp, dialer};
-use kctl_node_agent::agent::ArtifactSource as _;
+use kctl_node_agent::artifact_source::ArtifactSource as _;
 use kctl_node_agent::certificates::Certificates;
 use kctl_node_agent::leader::CurrentMember;
 use kctl_node_agent::members::Members;

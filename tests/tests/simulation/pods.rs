@@ -18,7 +18,7 @@ use kctl_control_plane::state::churn::Departure;
 use kctl_control_plane::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use kctl_control_plane::state::maintenance::known_since;
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
-use kctl_node_agent::ledger::LedgerState;
+use kctl_node_agent::ledger_state::LedgerState;
 use kctl_shared::name::NodeId;
 use kctl_shared::nonce;
 use kctl_shared::spec::NodeSpec;

@@ -18,8 +18,8 @@ use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_node_agent::gateway::{
     Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace,
     Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime, Traffic, TrafficSample,
-    WantedPlugins,
 };
+use kctl_node_agent::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;

@@ -14,7 +14,7 @@ pub(super) mod tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::conf::effective::variable;
+use kctl_node_agent::gateway::environment::variable;
 use kctl_package::{KnownKong, LoadedPackage, Package, go};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -36,7 +36,6 @@ use crate::output::{Printer, prefix_lines};
 use crate::query::{group_kongs, group_nodes, group_plugins};
 use check::LocalKong;
 pub(super) use check::check_no_conflicts;
-
 use tree::{Target, Tree};
 
 /// A release to export.

@@ -8,10 +8,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use kctl_node_agent::config::default_state_dir;
-use kctl_node_agent::gateway::Credentials;
+use kctl_node_agent::gateway::admin_api::Credentials;
+use kctl_node_agent::gateway::config::KongConfig;
 use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
 use kctl_node_agent::gateway::installation::locate;
-use kctl_node_agent::gateway::kong::KongConfig;
 use kctl_node_agent::gateway::process::{self, ProcessTree};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};

@@ -15,11 +15,11 @@ use kctl_node_agent::container::{self, EDITED};
 use kctl_node_agent::gateway::admin_api::{AdminApi, Credentials};
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
+use kctl_node_agent::gateway::environment::Variables;
 use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
 use kctl_node_agent::gateway::installation::cli::{Cli, Template};
 use kctl_node_agent::gateway::installation::locate;
-use kctl_node_agent::gateway::process::start_environment::{self, Variables};
-use kctl_node_agent::gateway::process::{ProcessTree, start_command};
+use kctl_node_agent::gateway::process::{ProcessTree, start_command, start_environment};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use kctl_node_agent::gateway::Crash;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
-use kctl_node_agent::gateway::logs::error_log::{self, Crash};
+use kctl_node_agent::gateway::logs::error_log;
 use kctl_node_agent::gateway::logs::uncaught::{self, Module};
 use kctl_node_agent::gateway::process::ProcessTree;
 

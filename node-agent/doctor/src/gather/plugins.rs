@@ -11,7 +11,7 @@ use kctl_node_agent::gateway::identity::Identity;
 use kctl_node_agent::gateway::installation::resolve::{self, WorkerUser};
 use kctl_node_agent::gateway::process::ProcessTree;
 use kctl_node_agent::guarded::{self, Place};
-use kctl_node_agent::packages::read_extras;
+use kctl_node_agent::packages::slot::read_extras;
 use kctl_node_agent::rights::Rights;
 use kctl_package::hash_release;
 use kctl_shared::digest::Digest;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
-use kctl_node_agent::gateway::conf::effective::variable;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
+use kctl_node_agent::gateway::environment::variable;
 use kctl_node_agent::gateway::process::ProcessTree;
 use kctl_node_agent::gateway::process::plugin_servers::{self, DEFAULT_PROGRAM_DIR, PluginServer};
 

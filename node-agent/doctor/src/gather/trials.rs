@@ -18,9 +18,9 @@ use kctl_conf_editor::dialect::{Dialect, Grammar, PreflightSupport, ReloadMethod
 use kctl_conf_editor::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::conf::effective::Environment;
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_env::{self, KongEnv};
+use kctl_node_agent::gateway::environment::Environment;
 use kctl_node_agent::gateway::installation::cli::{Cli, CommandOutput};
 use kctl_node_agent::gateway::installation::distribution::Distribution;
 use kctl_node_agent::gateway::installation::migrations::DueMigrations;

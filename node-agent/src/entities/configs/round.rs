@@ -38,10 +38,10 @@ use kctl_shared::time::Timestamp;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::FinishedTask;
 use super::exchange::Exchange;
 use super::messages::{Tense, describe, scrub_file_rejection, scrub_rejection, subject};
 use super::permission::{WritePermission, WriteWindow};
+use crate::config_task::FinishedTask;
 use crate::entities::lease::{Lease, ensure_lease_lasts};
 use crate::gateway::Configurations;
 
@@ -145,7 +145,7 @@ impl ConfigWorker {
 
         self.fetch_set_unless_cached(task).await?;
         // This is `task`, except that `write` is off once the revision is in Kong.
-        let remaining = super::remaining_task(task, self.finished_task.as_ref());
+        let remaining = crate::config_task::remaining_task(task, self.finished_task.as_ref());
         if !remaining.write {
             self.mark_revision_applied(&remaining, report);
         }
@@ -295,7 +295,7 @@ impl ConfigWorker {
         // Open the window first. If the lease lapses at any time after the leader's confirmation,
         // the window then stops the remaining writes.
         let window = WriteWindow::new(&self.lease);
-        if super::must_confirm_task(changes_entities || edit.is_some()) {
+        if crate::config_task::must_confirm_task(changes_entities || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
 

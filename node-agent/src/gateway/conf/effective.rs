@@ -10,7 +10,7 @@
 //! [`EnvironmentCache::infer`] finds these settings by *rendering*: it runs `kong prepare` in a
 //! temporary prefix, and compares the result with the *prepared* settings of the real prefix.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 
 use super::kong_env::{self, KongEnv, is_managed_key};
 use super::rendered::NginxFiles;
+use crate::gateway::environment::{Environment, Variables, variable};
 use crate::gateway::installation::cli::Cli;
-use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::{ProcessId, supervised};
 use crate::gateway::scratch::Scratch;
 
@@ -34,14 +34,6 @@ const SET_BY_START: [&str; 3] = [
     "cassandra_timeout",
     "cassandra_schema_consensus_timeout",
 ];
-
-/// Environment of Kong's commands beyond PATH and HOME.
-pub type Environment = BTreeMap<String, String>;
-
-/// The variable that overrides the setting `key`.
-pub fn variable(key: &str) -> String {
-    format!("KONG_{}", key.to_uppercase())
-}
 
 /// The inferred environment. It is valid while the same master runs.
 #[derive(Debug, Default)]

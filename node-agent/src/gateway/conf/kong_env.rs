@@ -7,23 +7,21 @@
 //! file.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
 use kctl_conf_editor::dialect::{Dialect, Grammar};
-use kctl_conf_editor::kong_conf::servers;
-use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
+use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, Style, servers};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
-use super::effective::variable;
 use super::file::ConfFile;
 use crate::gateway::admin_api::listen::{Listener, Server};
+use crate::gateway::environment::variable;
 use crate::gateway::logs::log_file;
 use crate::gateway::process::{self, supervised};
 use crate::guarded;

@@ -12,10 +12,10 @@ use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 
-use super::effective::variable;
 use super::file::ConfFile;
 use super::kong_env::KongEnv;
-use crate::gateway::WantedPlugins;
+use crate::gateway::environment::variable;
+use crate::wanted::WantedPlugins;
 
 /// Returns an error when `plugins` or `lua_package_path` of the running Kong do not come from
 /// kong.conf. An edit would then have no effect, or a wrong one. Ignores the plugins in

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
 use crate::gateway::admin_api::format_scope;
-use crate::guarded;
+use crate::regular_file;
 use crate::rights::Rights;
 
 /// Largest declarative configuration that the agent reads, in bytes.
@@ -72,7 +72,7 @@ pub(super) fn text_of(file: &File, path: &Path) -> Result<String, Failure> {
     if file.metadata().map_err(|e| unreadable(path, e))?.len() > MAX_BYTES {
         return Err(unreadable(path, "it is too large"));
     }
-    let bytes = guarded::read_all(file).map_err(|e| unreadable(path, e))?;
+    let bytes = regular_file::read_all(file).map_err(|e| unreadable(path, e))?;
     String::from_utf8(bytes).map_err(|_| unreadable(path, "save it with the encoding UTF-8"))
 }
 

@@ -4,17 +4,16 @@
 //! The files are safe to lose: a scratch Kong tells the schema again.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kctl_kong_config::schema::Schema;
 use kctl_net::tls::write_private;
 use kctl_shared::digest::Digest;
 
 use crate::durable::read_json;
-use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::AdminApi;
+use crate::wanted::WantedPlugins;
 
 /// Enough for the 20 revisions of 50 plugins.
 const MAX_SCHEMAS: usize = 1000;

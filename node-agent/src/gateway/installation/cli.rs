@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
 use super::locate;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::gateway::identity::Identity;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::process::start_command::TEMPLATE_OPTION;

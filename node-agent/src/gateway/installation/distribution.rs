@@ -14,7 +14,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::cli::{Cli, CommandOutput};
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::gateway::scratch::Scratch;
 
 const PLUGIN: &str = "kctl-question";

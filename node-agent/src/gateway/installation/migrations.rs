@@ -18,7 +18,7 @@ use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
 use super::cli::{Cli, CommandOutput};
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
 

@@ -16,7 +16,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::guarded;
 
 /// Both must exist, in the same directory.

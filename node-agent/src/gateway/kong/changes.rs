@@ -46,8 +46,9 @@ use super::Kong;
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::{
     Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress, Rehearsal,
-    RehearsalReports, WantedPlugins,
+    RehearsalReports,
 };
+use crate::wanted::WantedPlugins;
 
 #[async_trait]
 impl Changes for Kong {

@@ -8,8 +8,8 @@ use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 
 use super::Kong;
-use crate::gateway::WantedPlugins;
 use crate::gateway::conf::file::ConfFile;
+use crate::wanted::WantedPlugins;
 
 impl Kong {
     /// The edit that makes the configuration file match `wanted`.

@@ -11,7 +11,8 @@ use kctl_shared::spec::Failure;
 
 use super::Kong;
 use crate::gateway::process::{ProcessTree, supervised};
-use crate::gateway::{KongObservation, Runtime, WantedPlugins};
+use crate::gateway::{KongObservation, Runtime};
+use crate::wanted::WantedPlugins;
 
 #[async_trait]
 impl Runtime for Kong {

@@ -11,7 +11,7 @@ use super::entry::{self, Entry, Level};
 use super::kong_messages;
 use super::log_file::LogFile;
 pub use super::log_file::LogMark;
-use crate::gateway::process;
+use crate::gateway::{Crash, process};
 
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
 const MAX_READ: u64 = 8 << 20;
@@ -129,14 +129,6 @@ impl ErrorLog {
         }
         errors
     }
-}
-
-/// A worker that ended abnormally.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Crash {
-    pub pid: i32,
-    /// Such as `on signal 11`.
-    pub cause: String,
 }
 
 /// The crash that `master` reports in an entry.

@@ -15,9 +15,10 @@ use proptest::sample::select;
 
 use super::access_log::definition::find_format;
 use super::access_log::read_response;
-use super::error_log::{Crash, LoggedError};
-use super::{entry, error_log, uncaught};
+use super::error_log::{self, LoggedError};
+use super::{entry, uncaught};
 use crate::gateway::conf::nginx_conf;
+use crate::gateway::{self, Crash};
 
 /// The pid of nginx's master in all entries. Its worker has the pid 8.
 const MASTER: i32 = 7;
@@ -150,7 +151,7 @@ struct Conclusions {
     blames_upstream: bool,
     stale_iterator: Option<String>,
     /// Without its text, which may quote the client.
-    plugin_error: Option<uncaught::UncaughtError>,
+    plugin_error: Option<gateway::UncaughtError>,
 }
 
 fn conclude(entry: &entry::Entry<'_>) -> Conclusions {

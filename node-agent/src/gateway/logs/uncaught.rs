@@ -18,6 +18,7 @@ use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::traffic::SCRUBBED;
 
 use super::entry::{Entry, Level, LuaMessage, first_line};
+use crate::gateway::UncaughtError;
 
 /// Longest text of an error, in characters.
 const MAX_CHARS: usize = 200;
@@ -60,20 +61,6 @@ impl InitLines {
 /// For a build of Kong whose lines are unknown: the line that logs errors is at least this far into
 /// `init.lua`. A plugin's own `init.lua` is rarely that long.
 const EARLIEST_ACCESS_LINE: u32 = 200;
-
-/// An error of a plugin, with its place in the plugin's code and without data of the request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UncaughtError {
-    /// The process that logged it.
-    pub pid: i32,
-    /// Empty for a timer of Kong 3 that fails outside the files of any plugin: its entry has no
-    /// stack.
-    pub plugin: String,
-    /// Empty if Lua named no file.
-    pub file: String,
-    pub line: u32,
-    pub message: String,
-}
 
 /// A Lua file of a plugin, with its path below a Lua root.
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@
 //! overwrites its environment. So this module reads their sources: the process that started Kong,
 //! its systemd unit, and the agent's own environment, which in a container is Kong's too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use kctl_conf_editor::kong_conf::servers;
@@ -13,11 +13,10 @@ use kctl_shared::spec::Failure;
 
 use super::unit::Unit;
 use super::{ProcessTree, supervised};
-use crate::gateway::conf::effective::variable;
+use crate::gateway::environment::{Variables, variable};
 use crate::gateway::identity::Identity;
-use crate::gateway::{WantedPlugins, process};
-
-pub type Variables = BTreeMap<String, String>;
+use crate::gateway::process;
+use crate::wanted::WantedPlugins;
 
 /// Follows the name of a variable in an error.
 const OVERRIDES: &str = "is set in Kong's start environment and overrides kong.conf";

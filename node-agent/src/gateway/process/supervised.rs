@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::ProcessTree;
-use super::start_environment::Variables;
+use crate::gateway::environment::Variables;
 use crate::gateway::process;
 
 /// Links that are followed to find out whether a log is a standard stream.

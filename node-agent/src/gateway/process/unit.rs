@@ -206,7 +206,7 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
-    use crate::gateway::process::start_environment::Variables;
+    use crate::gateway::environment::Variables;
 
     #[test]
     fn a_units_variables_and_those_of_its_files_are_read() {

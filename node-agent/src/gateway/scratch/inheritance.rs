@@ -13,7 +13,7 @@ use std::path::Path;
 
 use kctl_conf_editor::kong_conf::KongConf;
 
-use crate::gateway::conf::effective::{Environment, variable};
+use crate::gateway::environment::{Environment, variable};
 use crate::gateway::process::plugin_servers::{self, PluginServer};
 
 /// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from

@@ -28,10 +28,11 @@ use kctl_shared::spec::{Failure, PreflightCheck};
 
 pub use self::existing_configs::{ExistingConfigs, HiddenFields};
 use super::settings::Settings;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::Preflight;
 use crate::gateway::entities::schemas::SchemaStore;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::Cli;
-use crate::gateway::{Preflight, WantedPlugins};
+use crate::wanted::WantedPlugins;
 
 const MIB: u64 = 1 << 20;
 

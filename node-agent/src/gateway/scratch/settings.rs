@@ -18,11 +18,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::preflight::PreflightRunner;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::gateway::identity::{Identity, Source};
 use crate::gateway::installation::resolve;
-use crate::gateway::process::plugin_servers::PluginServer;
-use crate::gateway::process::{plugin_servers, supervised};
+use crate::gateway::process::plugin_servers::{self, PluginServer};
+use crate::gateway::process::supervised;
 use crate::gateway::scratch::inheritance::{self, Datastore, ScratchConfig};
 use crate::gateway::scratch::isolation;
 use crate::gateway::scratch::listeners::{Entrance, Listeners};

@@ -23,7 +23,8 @@ mod templates;
 mod versions;
 
 use kctl_node_agent::gateway::kong::Kong;
-use kctl_node_agent::gateway::{Changes as _, ConfigChecks, Preflight, WantedPlugins};
+use kctl_node_agent::gateway::{Changes as _, ConfigChecks, Preflight};
+use kctl_node_agent::wanted::WantedPlugins;
 use kctl_shared::spec::Failure;
 
 /// Runs the preflight in which Kong only parses its configuration and loads the plugins.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::conf::effective::Environment;
+use kctl_node_agent::gateway::environment::Environment;
 use kctl_node_agent::gateway::installation::cli::Cli;
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::kong::{Kong, Limits};

@@ -9,10 +9,11 @@ use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::Preflight;
+use crate::gateway::environment::Environment;
 use crate::gateway::kong::Kong;
 use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
-use crate::gateway::{Preflight, WantedPlugins};
+use crate::wanted::WantedPlugins;
 
 /// Half of the time after which systemd fails the gate's unit, and with it Kong's.
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -14,9 +14,9 @@ use kctl_shared::spec::Failure;
 
 use crate::durable;
 use crate::gateway::adapter_state::PendingEdit;
-use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;

@@ -12,9 +12,9 @@ use kctl_shared::spec::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::reload::ReloadFailure;
-use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::kong::Kong;
+use crate::wanted::WantedPlugins;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The release itself may have cut the workers off from the database. So `kong reload`, which has a

@@ -19,10 +19,11 @@ use kctl_shared::spec::{Failure, Purpose};
 use serde_json::Value;
 
 use crate::durable::read_json;
+use crate::gateway::Intent;
 use crate::gateway::entities::config_cache;
 use crate::gateway::kong::Kong;
 use crate::gateway::scratch::preflight::HiddenFields;
-use crate::gateway::{Intent, WantedPlugins};
+use crate::wanted::WantedPlugins;
 
 /// A report names at most this many values.
 const MAX_NAMED: usize = 10;

@@ -32,15 +32,16 @@ use super::fast_prepare::PathReplacement;
 use super::prove::ReloadBaseline;
 use super::reload::ReloadFailure;
 use crate::durable::{self, ensure_free};
-use crate::gateway::EnactError::{Refused, Waiting};
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::EnactError::{self, Refused, Waiting};
+use crate::gateway::Progress;
 use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::entities::memory_only::IfBroken;
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::process::ProcessTree;
-use crate::gateway::{EnactError, Progress, WantedPlugins};
+use crate::wanted::WantedPlugins;
 
 /// Bytes for the files that one reload writes. Other changes need much more free space, so that
 /// this much is left for their rollback.

@@ -18,12 +18,12 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 use tokio::time::Instant;
 
-use crate::gateway::WantedPlugins;
-use crate::gateway::conf::effective::{Environment, variable};
+use crate::gateway::environment::{Environment, variable};
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::migrations::Migrations;
 use crate::gateway::installation::resolve::{self, resolve};
 use crate::gateway::kong::Kong;
+use crate::wanted::WantedPlugins;
 
 /// Kong finds the list of migrations under either name.
 const MODULES: [&str; 2] = ["migrations", "migrations.init"];

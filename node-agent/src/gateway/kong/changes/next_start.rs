@@ -8,11 +8,12 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, PreflightCheck};
 
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::Preflight;
+use crate::gateway::environment::Environment;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::start_environment;
 use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
-use crate::gateway::{Preflight, WantedPlugins};
+use crate::wanted::WantedPlugins;
 
 /// The result of a passed preflight for Kong's next start.
 pub(super) struct TestedStart {

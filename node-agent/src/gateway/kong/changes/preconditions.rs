@@ -10,13 +10,13 @@ use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::Root;
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::overrides;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
+use crate::wanted::WantedPlugins;
 
 impl Kong {
     /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.

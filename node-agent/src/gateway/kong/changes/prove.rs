@@ -28,12 +28,12 @@ use kctl_shared::plural;
 use kctl_shared::spec::Failure;
 
 pub(super) use self::after_reload::ReloadBaseline;
-use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::installation::resolve::{self, WorkerUser};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::wanted::WantedPlugins;
 
 /// Time between two checks of the processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

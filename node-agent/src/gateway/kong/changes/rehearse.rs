@@ -21,7 +21,8 @@ use crate::gateway::scratch::memory;
 use crate::gateway::scratch::rehearsal::{
     Confinement, GoPlugin, Rehearser, Setup, Side, StartError,
 };
-use crate::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports, WantedPlugins};
+use crate::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
+use crate::wanted::WantedPlugins;
 
 /// The preflight and the rehearsal each run up to two Kongs.
 const KONGS_AT_ONCE: u64 = 4;

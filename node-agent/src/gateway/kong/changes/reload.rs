@@ -18,15 +18,16 @@ use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
 use self::ReloadFailure::{NotSent, Sent};
 use super::conf_files::fault_point;
 use super::prove::ReloadBaseline;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::Progress;
 use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::{Cli, CommandOutput};
 use crate::gateway::kong::Kong;
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::{Progress, WantedPlugins};
 use crate::servers::Server;
+use crate::wanted::WantedPlugins;
 
 /// How an unproven reload ended.
 pub(super) enum ReloadFailure {

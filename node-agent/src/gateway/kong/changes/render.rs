@@ -16,15 +16,16 @@ use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::WantedPlugins;
-use crate::gateway::conf::effective::{self, Environment};
+use crate::gateway::conf::effective;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::rendered::NginxFiles;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::{Cli, Template};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessId, ProcessTree, start_command, supervised};
 use crate::gateway::scratch::Scratch;
 use crate::guarded;
+use crate::wanted::WantedPlugins;
 
 impl Kong {
     /// Finds the custom nginx template: in the agent's configuration, in Kong's start command, or

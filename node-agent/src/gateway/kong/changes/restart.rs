@@ -6,8 +6,8 @@
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::logs::kong_messages;

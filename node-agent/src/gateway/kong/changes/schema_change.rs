@@ -18,13 +18,14 @@ use kctl_shared::spec::Failure;
 use serde_json::Value;
 
 use crate::durable;
+use crate::gateway::ConfigCheck;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
 use crate::gateway::entities::declarative_plugins::{invalid, read_text};
 use crate::gateway::entities::schemas::SchemaStore;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
 use crate::gateway::scratch::preflight::ExistingConfigs;
-use crate::gateway::{ConfigCheck, WantedPlugins};
+use crate::wanted::WantedPlugins;
 
 impl Kong {
     pub(crate) fn schemas(&self) -> SchemaStore {

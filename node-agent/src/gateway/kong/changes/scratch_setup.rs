@@ -22,17 +22,19 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, PreflightCheck};
 
-use crate::gateway::conf::effective::{self, Environment};
+use crate::gateway::conf::effective;
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::config_cache;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, start_environment};
 use crate::gateway::scratch::preflight::{
     Checked, ExistingConfigs, HiddenFields, PreflightRunner, is_about_configs,
 };
-use crate::gateway::{ConfigChecks, Preflight, WantedPlugins};
+use crate::gateway::{ConfigChecks, Preflight};
+use crate::wanted::WantedPlugins;
 
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.

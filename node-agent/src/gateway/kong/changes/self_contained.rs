@@ -9,10 +9,12 @@ use std::path::Path;
 use kctl_package::hash_tree;
 use kctl_shared::name::PluginName;
 
+use crate::gateway::Preflight;
 use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::installation::resolve::extras_list_path;
 use crate::gateway::kong::Kong;
-use crate::gateway::{Preflight, WantedPlugins, extras_list_path};
 use crate::guarded;
+use crate::wanted::WantedPlugins;
 
 impl Kong {
     pub(super) fn is_self_contained_upgrade(

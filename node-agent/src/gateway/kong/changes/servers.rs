@@ -25,11 +25,11 @@ use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Failure, KongRole};
 
 use crate::blocking::run_blocking;
-use crate::gateway::WantedPlugins;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
 use crate::servers::{Clients, Server};
+use crate::wanted::WantedPlugins;
 pub(crate) use groups::ServerGroups;
 
 impl Kong {

@@ -10,11 +10,12 @@ use kctl_shared::spec::{Failure, Purpose};
 
 use super::reload::ReloadFailure;
 use crate::durable::ensure_room;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::admin_api;
+use crate::gateway::environment::Environment;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::entities::memory_only::IfBroken;
 use crate::gateway::process::ProcessTree;
-use crate::gateway::{WantedPlugins, admin_api};
+use crate::wanted::WantedPlugins;
 
 impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.

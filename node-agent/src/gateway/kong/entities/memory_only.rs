@@ -19,12 +19,13 @@ use kctl_shared::spec::{ConfigHome, Failure, PostedConfig};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::gateway::POSTED_CONFIG_NAME;
 use crate::gateway::admin_api::listen::{Listener, Server};
 use crate::gateway::admin_api::{AdminApi, Readiness};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::preconditions::in_use_failure;
-use crate::gateway::{POSTED_CONFIG_NAME, WantedPlugins};
+use crate::wanted::WantedPlugins;
 
 /// Shortest time between two scans for the same plugins. A controller may post every few seconds.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(5);

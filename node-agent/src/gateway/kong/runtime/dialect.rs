@@ -17,7 +17,7 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongLibraries};
 
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::Installation;
 use crate::gateway::installation::distribution::Distribution;
 use crate::gateway::kong::Kong;

@@ -21,7 +21,8 @@ use crate::gateway::installation::{self, resolve};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree, start_environment};
 use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
-use crate::gateway::{KongObservation, Preflight, WantedPlugins};
+use crate::gateway::{KongObservation, Preflight};
+use crate::wanted::WantedPlugins;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The test is repeated even if no watched file changes, because an upgrade may be half done, or a

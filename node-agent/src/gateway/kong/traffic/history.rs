@@ -15,9 +15,9 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 use crate::gateway::logs::entry;
 use crate::gateway::logs::log_file::LogFile;
-use crate::gateway::logs::uncaught::{self, Module, UncaughtError};
+use crate::gateway::logs::uncaught::{self, Module};
 use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::{LogHistory, TrafficSample};
+use crate::gateway::{LogHistory, TrafficSample, UncaughtError};
 
 impl Kong {
     /// Whether Kong's logs show the traffic from before the agent's start. Assumes so until the

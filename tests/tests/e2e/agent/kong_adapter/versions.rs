@@ -7,7 +7,8 @@
 
 use std::fs;
 
-use kctl_node_agent::gateway::{Runtime as _, WantedPlugins};
+use kctl_node_agent::gateway::Runtime as _;
+use kctl_node_agent::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 

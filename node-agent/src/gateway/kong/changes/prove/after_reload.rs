@@ -12,7 +12,6 @@ use kctl_shared::spec::{Failure, KongRole};
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, check_worker_set, is_reload_unfinished, not_ready};
-use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::Readiness;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::resolve;
@@ -23,6 +22,7 @@ use crate::gateway::logs::load_errors::{find_init_failure, find_runtime_error};
 use crate::gateway::process::{self, ProcessId, ProcessTree, event_broker};
 use crate::rights::Rights;
 use crate::servers::Server;
+use crate::wanted::WantedPlugins;
 
 /// The time between two checks while the master loads the plugins. nginx keeps the old workers
 /// serving for 100 ms after it has forked new ones.

@@ -18,7 +18,6 @@ use super::{
     POLL_INTERVAL, ROUNDING_TICKS, check_worker_set, check_workers_loaded, is_reload_unfinished,
     not_ready,
 };
-use crate::gateway::WantedPlugins;
 use crate::gateway::adapter_state::AdapterState;
 use crate::gateway::admin_api::Readiness;
 use crate::gateway::conf::kong_env::KongEnv;
@@ -26,6 +25,7 @@ use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::logs::load_errors::find_init_failure;
 use crate::gateway::process::{self, ProcessTree};
+use crate::wanted::WantedPlugins;
 
 /// Even after a good reload, Kong is not ready for a moment.
 const READY_GRACE: Duration = Duration::from_secs(10);

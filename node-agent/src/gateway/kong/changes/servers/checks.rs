@@ -16,14 +16,13 @@ use serde_json::Value;
 
 use super::identity::workers_user;
 use crate::blocking::run_blocking;
-use crate::gateway::WantedPlugins;
-
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessTree, plugin_servers};
 use crate::servers::{self, Server};
+use crate::wanted::WantedPlugins;
 
 /// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin
 /// for good. This value leaves a margin.

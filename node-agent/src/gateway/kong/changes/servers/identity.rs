@@ -5,13 +5,13 @@
 
 use kctl_shared::name::PluginName;
 
-use crate::gateway::conf::effective::variable;
 use crate::gateway::conf::nginx_conf::includes;
+use crate::gateway::environment::{Variables, variable};
 use crate::gateway::identity::Source;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, start_environment};
 use crate::gateway::scratch::inheritance::belongs_to_process;
-use crate::servers::{Server, User, Variables};
+use crate::servers::{Server, User};
 
 impl Kong {
     /// A setting of the running Kong, or of its next start.

@@ -170,10 +170,13 @@ mod tests {
     use kctl_shared::spec::{ReleaseRef, Runtime};
 
     use super::*;
-    use crate::gateway::kong::{Apply, KongConfig, Limits};
+    use crate::gateway::Preflight;
+    use crate::gateway::admin_api::Credentials;
+    use crate::gateway::config::{Apply, KongConfig};
+    use crate::gateway::kong::Limits;
     use crate::gateway::process::{ProcessId, Worker};
-    use crate::gateway::{Credentials, Preflight, WantedPlugins};
     use crate::rights::Rights;
+    use crate::wanted::WantedPlugins;
 
     fn create_adapter(directory: &Path) -> Kong {
         let config = KongConfig {

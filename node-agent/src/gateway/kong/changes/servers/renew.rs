@@ -22,7 +22,7 @@ use kctl_shared::spec::{Failure, Purpose};
 
 use super::prepared_servers;
 use crate::blocking::run_blocking;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::environment::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::fast_prepare::PathReplacement;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
+use kctl_net::connection::Io;
 use kctl_net::endpoint::is_encrypted;
-use kctl_net::network::{Dialer, Io, MAX_MESSAGE, Network, Tcp, Timeouts, dialer};
+use kctl_net::network::{Dialer, MAX_MESSAGE, Network, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Bearer, Keys, Material};
 use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::codes::{Code, Topic};

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_net::network::{Dialer, Io, Timeouts};
+use kctl_net::connection::Io;
+use kctl_net::network::{Dialer, Timeouts};
 use kctl_sandbox::dev::access::load_admin_credentials;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};

@@ -8,15 +8,15 @@
 //! new one, it may *evict* (close) another.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
-use kctl_net::network::{Io, Listener, find_fault};
+use kctl_net::connection::Io;
+use kctl_net::network::{Listener, find_fault};
 use kctl_net::tls::{Alpn, CertificateStatus, Keys};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

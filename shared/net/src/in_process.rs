@@ -7,7 +7,8 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, mpsc};
 use tonic::transport::Uri;
 
-use crate::network::{Io, IoFuture, Listener, Network};
+use crate::connection::Io;
+use crate::network::{IoFuture, Listener, Network};
 
 /// Bytes that a connection buffers in each direction.
 const BUFFER_BYTES: usize = 256 << 10;

@@ -1,6 +1,7 @@
 //! Connections between members, agents and clients, and the start of the daemons that make them.
 //!
 //! - [`network`]: the interface to the network, which simulations replace, and the dialer.
+//! - [`connection`]: what a network opens.
 //! - [`in_process`]: a network without sockets, for `--local`.
 //! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
 //! - [`endpoint`]: which addresses may be bound or dialled.
@@ -11,6 +12,7 @@
 //! - [`daemon`]: command line, log and signals of a member or an agent.
 
 pub mod blob;
+pub mod connection;
 pub mod cookies;
 pub mod daemon;
 pub mod disk;

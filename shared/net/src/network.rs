@@ -5,25 +5,23 @@
 //! channels.
 
 use std::error::Error;
-use std::fmt;
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::timeout;
 use tonic::codegen::Service;
-use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::connection::Io;
 use crate::endpoint;
 use crate::tls::{Alpn, Keys};
 
@@ -34,20 +32,6 @@ pub const MAX_MESSAGE: usize = 256 << 20;
 /// A request header that asks a follower to name the leader instead of forwarding the request. Its
 /// value is the exception: a leader that the caller cannot reach itself, or `-` for none.
 pub const REDIRECT_UNLESS: &str = "kctl-redirect-unless";
-
-/// Bytes in both directions.
-pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Connection for T {}
-
-pub type Io = Box<dyn Connection>;
-
-/// Nothing here depends on the peer's address.
-impl Connected for Io {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
-}
 
 /// The future that the methods of [`Network`] and [`Listener`] return.
 pub type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kctl_net::network::{Io, Timeouts};
+use kctl_net::connection::Io;
+use kctl_net::network::Timeouts;
 use kctl_net::tls::Bearer;
 use kctl_sandbox::dev::access::{Access, load_admin_credentials};
 use kctl_shared::proto::v1::ClusterRequest;
@@ -17,10 +18,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use crate::cluster::kctl_binary;
-use crate::raft_members;
 use crate::resources::{ChildGuard, raise_open_files};
 use crate::wait::until_async;
-use crate::web;
+use crate::{raft_members, web};
 
 const MEMBERS: usize = 3;
 pub const TIMEOUTS: Timeouts = Timeouts {

@@ -4,7 +4,8 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use kctl_net::network::{Io, IoFuture, Listener, Network};
+use kctl_net::connection::Io;
+use kctl_net::network::{IoFuture, Listener, Network};
 use tonic::transport::Uri;
 use turmoil::net::{TcpListener, TcpStream};
 

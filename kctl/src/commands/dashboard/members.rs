@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::Response;
 use hyper_util::rt::TokioIo;
-use kctl_net::network::Io;
+use kctl_net::connection::Io;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::member_state::MemberState;

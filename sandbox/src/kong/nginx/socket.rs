@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
 
 use axum::serve::Listener;
-use kctl_net::network::Io;
+use kctl_net::connection::Io;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 use crate::kong::conf::listen::Address;

@@ -7,9 +7,8 @@
 //! authorities, and `pins`: the fingerprints of further trusted authorities. A *member* is a server
 //! of the control plane.
 
-use std::fmt;
-use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::{fmt, io};
 
 use kctl_shared::certificate::{CertificateReport, Holder, Validity};
 use kctl_shared::digest::Digest;
@@ -28,7 +27,7 @@ use super::{
     Alpn, CertificateStatus, Material, fingerprint, invalid, parse, parse_holder, parse_pem,
     provider, validity, verify,
 };
-use crate::network::Io;
+use crate::connection::Io;
 
 /// The certificates that a process shows and trusts. Clones share them.
 #[derive(Clone, Debug)]

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use kctl_net::network::{Dialer, Io, IoFuture, Listener, Network, Tcp, dialer};
+use kctl_net::connection::Io;
+use kctl_net::network::{Dialer, IoFuture, Listener, Network, Tcp, dialer};
 use kctl_net::tls::{Authority, provider};
 use kctl_tests::fleet::members::TIMEOUTS;
 use kctl_tests::raft_members::Members;
